@@ -110,7 +110,7 @@ def test_a_handler_that_outlasts_the_grace_loses_no_attempt(project):
 
 
 def test_the_command_exits_once_too_many_threads_hang(project):
-    project.write("few", "from pg_outbox import _loop\n_loop._MAX_HANGING = 1\nfrom handlers import billing")
+    project.write("few", "from pg_outbox._worker import loop\nloop._MAX_HANGING = 1\nfrom handlers import billing")
     project.put("1")
     with project.start(*PG_OUTBOX, "few:billing", "--timeout=0.1", "--concurrency=1") as process:
         assert "go on after their end" in process.stdout.read()

@@ -11,8 +11,8 @@ from uuid import UUID, uuid4
 import pydantic
 import pytest
 
-from pg_outbox import _payload
-from pg_outbox._event import Message
+from pg_outbox._core import codec
+from pg_outbox._core.message import Message
 
 TOTAL = Decimal("12345678901234567890.123456789012345678900")
 VALUES = {"total": TOTAL, "at": datetime(2030, 1, 2, 3, 4, 5, 6, UTC), "key": uuid4(), "count": 2**80 + 1}
@@ -66,7 +66,7 @@ def received(kind, payload_json, headers="{}", body_hex=None):
 @pytest.mark.parametrize("reader", [Plain, Model])
 @pytest.mark.parametrize("writer", [dict, Plain, Model])
 def test_values_arrive_as_they_were_given(writer, reader):
-    payload = received(reader, _payload.write(writer(**VALUES))).payload
+    payload = received(reader, codec.write(writer(**VALUES))).payload
     assert vars(payload) == VALUES
     assert str(payload.total) == str(TOTAL)
 
@@ -74,11 +74,11 @@ def test_values_arrive_as_they_were_given(writer, reader):
 def test_nested_types_arrive():
     lines = [Line(Sku("a"), Size.SMALL, 0.1), Line(Sku("b"), Size.SMALL)]
     order = Order(lines, {"city": "Bern"}, "new", {7: (date(2030, 1, 2), TOTAL)}, frozenset("xy"), {"rate": [0.1]})
-    assert received(Order, _payload.write(order)).payload == order
+    assert received(Order, codec.write(order)).payload == order
 
 
 def test_a_long_number_keeps_its_digits_in_a_dataclass():
-    text = _payload.write(VALUES).replace(f'"{TOTAL}"', str(TOTAL))
+    text = codec.write(VALUES).replace(f'"{TOTAL}"', str(TOTAL))
     assert received(Plain, text).payload.total == TOTAL
 
 
@@ -92,7 +92,7 @@ def test_an_unknown_field_is_ignored():
 )
 def test_an_error_names_the_field_but_not_its_value(change, name):
     with pytest.raises(TypeError, match=rf"payload\.{name} ") as error:
-        received(Plain, _payload.write(VALUES | change))
+        received(Plain, codec.write(VALUES | change))
     assert "secret" not in str(error.value)
 
 
@@ -104,7 +104,7 @@ def test_a_missing_field_fails():
 @pytest.mark.parametrize("payload", [{"x": float("nan")}, {"x": object()}])
 def test_what_json_cannot_hold_is_refused(payload):
     with pytest.raises((TypeError, ValueError)):
-        _payload.write(payload)
+        codec.write(payload)
 
 
 def test_only_a_handler_for_bytes_gets_a_body_that_is_not_json():

@@ -4,8 +4,8 @@ import argparse
 import importlib
 import sys
 
-from ._command import CommandFailed, add_options, run
-from ._queue import BaseQueue
+from ._executor.queue import BaseQueue
+from ._worker.command import CommandFailed, add_options, run
 
 
 def _find_queue(path: str) -> BaseQueue:

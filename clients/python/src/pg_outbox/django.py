@@ -5,13 +5,13 @@ from uuid import UUID
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
-from . import _sql
-from ._django_link import DjangoLink
-from ._link import Link
-from ._queue import BaseQueue
-from ._scope import refuse_event
-from ._sql import Id, MessageOptions, Options
-from ._steps import finish
+from ._adapters.django import DjangoLink
+from ._core import sql
+from ._core.scope import refuse_event
+from ._core.sql import Id, MessageOptions, Options
+from ._core.steps import finish
+from ._driver.transaction import Link
+from ._executor.queue import BaseQueue
 
 __all__ = ["Queue", "enqueue"]
 
@@ -29,7 +29,7 @@ def enqueue(
     **options: Unpack[Options],
 ) -> UUID:
     """Adds an event to the transaction of the surrounding atomic(), and returns its id."""
-    statement = _sql.enqueue(aggregate_type, aggregate_id, event_type, payload, options)
+    statement = sql.enqueue(aggregate_type, aggregate_id, event_type, payload, options)
     # The blocks of a TestCase must not hide a missing one.
     blocks = connections[using].atomic_blocks
     if transaction.get_autocommit(using) or (blocks and all(block._from_testcase for block in blocks)):
@@ -51,7 +51,7 @@ class Queue(BaseQueue):
         self, aggregate_type: str, aggregate_id: Id, event_type: str, payload: object, **options: Unpack[MessageOptions]
     ) -> None:
         """For a test: handles this event now, on the test's connection, and raises the handler's error."""
-        statement = _sql.put_message(self.name, aggregate_type, aggregate_id, event_type, payload, options)
+        statement = sql.put_message(self.name, aggregate_type, aggregate_id, event_type, payload, options)
         finish(self._deliver(DjangoLink(connections[self.using], is_owned=False), statement))
 
     async def _connect(self) -> Link:

@@ -6,15 +6,15 @@ from uuid import UUID
 
 from psycopg import AsyncConnection, Connection
 
-from . import _sql
-from ._driver import Driver
-from ._lent import Lent, unwrap
-from ._link import DriverLink, Link
-from ._psycopg import AsyncPsycopg, Psycopg
-from ._queue import BaseQueue
-from ._scope import refuse_event
-from ._sql import Id, MessageOptions, Options
-from ._steps import finish
+from ._adapters.psycopg import AsyncPsycopg, Psycopg
+from ._core import sql
+from ._core.scope import refuse_event
+from ._core.sql import Id, MessageOptions, Options
+from ._core.steps import finish
+from ._driver.driver import Driver
+from ._driver.seal import Lent, unwrap
+from ._driver.transaction import DriverLink, Link
+from ._executor.queue import BaseQueue
 
 __all__ = ["AsyncQueue", "Queue", "aenqueue", "enqueue"]
 
@@ -30,7 +30,7 @@ def enqueue(
     **options: Unpack[Options],
 ) -> UUID:
     """Adds an event to the connection's transaction, and returns its id."""
-    statement = _sql.enqueue(aggregate_type, aggregate_id, event_type, payload, options)
+    statement = sql.enqueue(aggregate_type, aggregate_id, event_type, payload, options)
     return finish(_enqueue(Psycopg(unwrap(connection, Connection)), statement))
 
 
@@ -43,11 +43,11 @@ async def aenqueue(
     **options: Unpack[Options],
 ) -> UUID:
     """Adds an event to the connection's transaction, and returns its id."""
-    statement = _sql.enqueue(aggregate_type, aggregate_id, event_type, payload, options)
+    statement = sql.enqueue(aggregate_type, aggregate_id, event_type, payload, options)
     return await _enqueue(AsyncPsycopg(unwrap(connection, AsyncConnection)), statement)
 
 
-async def _enqueue(driver: Driver, statement: _sql.Statement) -> UUID:
+async def _enqueue(driver: Driver, statement: sql.Statement) -> UUID:
     if driver.connection.autocommit and not driver.is_in_transaction():
         refuse_event("call it inside connection.transaction()")
     return UUID((await driver.fetch(statement))[0][0])
@@ -106,7 +106,7 @@ class Queue(BaseQueue):
         **options: Unpack[MessageOptions],
     ) -> None:
         """For a test: handles this event now, in the connection's transaction, and raises the handler's error."""
-        statement = _sql.put_message(self.name, aggregate_type, aggregate_id, event_type, payload, options)
+        statement = sql.put_message(self.name, aggregate_type, aggregate_id, event_type, payload, options)
         finish(self._deliver(DriverLink(Psycopg(connection), _LentConnection, is_owned=False), statement))
 
     async def _connect(self) -> Link:
@@ -136,7 +136,7 @@ class AsyncQueue(BaseQueue):
         **options: Unpack[MessageOptions],
     ) -> None:
         """For a test: handles this event now, in the connection's transaction, and raises the handler's error."""
-        statement = _sql.put_message(self.name, aggregate_type, aggregate_id, event_type, payload, options)
+        statement = sql.put_message(self.name, aggregate_type, aggregate_id, event_type, payload, options)
         await self._deliver(DriverLink(AsyncPsycopg(connection), _LentAsyncConnection, is_owned=False), statement)
 
     async def _connect(self) -> Link:

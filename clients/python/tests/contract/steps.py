@@ -16,7 +16,7 @@ from typing import Any
 from signals import emit
 
 from pg_outbox import Event, Park, RetryAfter, cancelled
-from pg_outbox._steps import finish
+from pg_outbox._core.steps import finish
 
 INSERT = "INSERT INTO effects (queue, aggregate, event, attempt, name) VALUES ({})"
 

@@ -1,0 +1,100 @@
+"""The driver psycopg 3. The library's cursors ignore the application's factories, and prepare nothing."""
+
+from collections.abc import Callable
+from typing import Any, Self
+
+from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor
+from psycopg.errors import error_from_result
+from psycopg.pq import ExecStatus, TransactionStatus
+from psycopg.rows import tuple_row
+
+from .._core.sql import Statement
+from .._driver.driver import Driver, Rows
+
+_OUTSIDE = (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
+
+
+class _Base(Driver):
+    def is_in_transaction(self) -> bool:
+        return self.connection.pgconn.transaction_status not in _OUTSIDE
+
+    def pid(self) -> int:
+        return int(self.connection.info.backend_pid)
+
+    def begin_command(self) -> str:
+        level = self.connection.isolation_level
+        return f"BEGIN ISOLATION LEVEL {level.name.replace('_', ' ')}" if level else "BEGIN"
+
+    def _fileno(self) -> int:
+        return int(self.connection.fileno())
+
+
+class Psycopg(_Base):
+    def __init__(self, connection: Connection[Any]) -> None:
+        super().__init__(connection)
+        self._cursor = Cursor(connection, row_factory=tuple_row)
+
+    @classmethod
+    async def connect(cls, url: str) -> Self:
+        return cls(Connection.connect(url))
+
+    async def execute(self, sql: str) -> None:
+        if not self.connection.autocommit:
+            # Only a cursor sends the BEGIN that may be due.
+            self._cursor.execute(sql, prepare=False)
+            return
+        # A cursor would hand the interpreter's lock to other threads several times for each statement.
+        encoding = self.connection.info.encoding
+        with self.connection.lock:
+            result = self.connection.pgconn.exec_(sql.encode(encoding))
+        if result.status not in (ExecStatus.COMMAND_OK, ExecStatus.TUPLES_OK):
+            raise error_from_result(result, encoding)
+
+    async def fetch(self, statement: Statement) -> Rows:
+        return self._cursor.execute(statement.with_placeholders("%s"), statement.values, prepare=False).fetchall()
+
+    async def use_autocommit(self) -> None:
+        self.connection.commit()
+        self.connection.autocommit = True
+
+    async def watch(self, channel: str, seconds: float, on_notification: Callable[[], None]) -> None:
+        for _ in self.connection.notifies(timeout=seconds):
+            on_notification()
+
+    async def _close(self) -> None:
+        # Closing under a running statement frees memory that is in use. Then the garbage collector has to close it.
+        if self.connection.lock.acquire(blocking=False):
+            try:
+                self.connection.close()
+            finally:
+                self.connection.lock.release()
+
+
+class AsyncPsycopg(_Base):
+    def __init__(self, connection: AsyncConnection[Any]) -> None:
+        super().__init__(connection)
+        self._cursor = AsyncCursor(connection, row_factory=tuple_row)
+
+    @classmethod
+    async def connect(cls, url: str) -> Self:
+        return cls(await AsyncConnection.connect(url))
+
+    async def execute(self, sql: str) -> None:
+        await self._cursor.execute(sql, prepare=False)
+
+    async def fetch(self, statement: Statement) -> Rows:
+        await self._cursor.execute(statement.with_placeholders("%s"), statement.values, prepare=False)
+        return await self._cursor.fetchall()
+
+    async def use_autocommit(self) -> None:
+        await self.connection.commit()
+        await self.connection.set_autocommit(True)
+
+    async def watch(self, channel: str, seconds: float, on_notification: Callable[[], None]) -> None:
+        async for _ in self.connection.notifies(timeout=seconds):
+            on_notification()
+
+    async def _close(self) -> None:
+        # A running statement has registered the socket's number with the event loop, so the number must stay in use.
+        if not self.connection.lock.locked():
+            await self.connection.close()

@@ -1,0 +1,1 @@
+"""Values and texts. Nothing here uses a connection."""

@@ -1,0 +1,1 @@
+"""A connection and its transaction, whichever client has made them."""

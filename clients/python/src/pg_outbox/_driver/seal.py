@@ -1,0 +1,101 @@
+"""A driver's connection or cursor, for as long as its attempt's transaction lasts."""
+
+import inspect
+from collections.abc import Callable
+from types import MethodType
+from typing import Any
+
+from .transaction import Guard
+
+# What these methods return can run statements, so it is lent too.
+_MAKERS = frozenset({"cursor", "execute", "prepare"})
+
+
+class Lent:
+    """Asks the attempt before each call. The connection goes on to serve other messages."""
+
+    __slots__ = ("_attempt", "_target")
+    _attempt: Guard
+    _target: Any
+
+    def __init__(self, attempt: Guard, target: Any) -> None:
+        object.__setattr__(self, "_attempt", attempt)
+        object.__setattr__(self, "_target", target)
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        """Other libraries call isinstance()."""
+        return type(self._target)
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        raise AttributeError(f"{name} would outlast the handler: set it in the queue's connect(), or on a cursor")
+
+    def __getattr__(self, name: str) -> Any:
+        value = getattr(self._target, name)
+        if not isinstance(value, MethodType):
+            return value
+        return self._guard_async(name, value) if inspect.iscoroutinefunction(value) else self._guard(name, value)
+
+    def _guard(self, name: str, method: Callable[..., Any]) -> Callable[..., Any]:
+        def call(*arguments: Any, **options: Any) -> Any:
+            self._attempt.check()
+            return self._lend_on(name, method(*arguments, **options))
+
+        return call
+
+    def _guard_async(self, name: str, method: Callable[..., Any]) -> Callable[..., Any]:
+        # The check must wait until the coroutine runs, which can be after the handler's end.
+        async def call(*arguments: Any, **options: Any) -> Any:
+            self._attempt.check()
+            return self._lend_on(name, await method(*arguments, **options))
+
+        return call
+
+    def _lend_on(self, name: str, result: Any) -> Any:
+        can_run = name in _MAKERS and hasattr(result, "executemany")
+        return LentCursor(self._attempt, result) if can_run else result
+
+
+class LentCursor(Lent):
+    """Python looks for special methods only in the class."""
+
+    __slots__ = ()
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        setattr(self._target, name, value)
+
+    def __enter__(self) -> Any:
+        self._target.__enter__()
+        return self
+
+    def __exit__(self, *details: object) -> Any:
+        return self._target.__exit__(*details)
+
+    async def __aenter__(self) -> Any:
+        await self._target.__aenter__()
+        return self
+
+    async def __aexit__(self, *details: object) -> Any:
+        return await self._target.__aexit__(*details)
+
+    def __iter__(self) -> Any:
+        return iter(self._target)
+
+    def __next__(self) -> Any:
+        return next(self._target)
+
+    def __aiter__(self) -> Any:
+        return aiter(self._target)
+
+    def __anext__(self) -> Any:
+        return anext(self._target)
+
+
+def unwrap(connection: Any, kind: Any) -> Any:
+    """Returns the driver's own connection, for one statement. It refuses anything else, such as a pool."""
+    if not isinstance(connection, kind):
+        raise TypeError(f"expected one {kind.__name__} of the driver, but got {type(connection).__name__}")
+    if isinstance(connection, Lent):
+        connection._attempt.check()
+        return connection._target
+    return connection

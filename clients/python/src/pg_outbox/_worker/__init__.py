@@ -1,0 +1,1 @@
+"""Decides when messages are received, handled and given back."""

@@ -1,0 +1,87 @@
+"""The messages that a worker has yet to give back. Each stays until its call succeeds, so it outlasts an outage."""
+
+import time
+from collections.abc import Callable
+
+from .._core import sql
+from .._core.errors import LOCK_NOT_AVAILABLE, QUERY_CANCELED, sqlstate_of
+from .._driver.control import Control
+from .._executor.batch import GivenBack
+from .._executor.log import Log
+
+# receive() leaves a lapsed lease alone for a second, so the next try must come sooner.
+_RETRY_AFTER = 0.5
+# The role's statement_timeout can be shorter than the wait for a lock.
+_BLOCKED = (LOCK_NOT_AVAILABLE, QUERY_CANCELED, "40P01")
+_UNTRANSLATABLE = ("22P05", "0A000")
+
+
+class GiveBacks:
+    def __init__(self, queue: str, control: Control, log: Log, on_sent: Callable[[list[GivenBack]], None]) -> None:
+        self._queue = queue
+        self._control = control
+        self._log = log
+        self._on_sent = on_sent
+        self._fresh: list[list[GivenBack]] = []
+        """The messages of an inner list go in one statement."""
+        self._blocked: list[list[GivenBack]] = []
+        """The lists of a call that has met another session's lock. They go alone, so that one holds up no other."""
+        self._retry_at = 0.0
+
+    def __bool__(self) -> bool:
+        return bool(self._fresh or self._blocked)
+
+    def add(self, messages: list[GivenBack]) -> None:
+        if messages:
+            self._fresh.append(messages)
+
+    async def send(self) -> None:
+        """Gives back what it can. Only one call may run at a time."""
+        if self._fresh:
+            await self._send_first(self._fresh, len(self._fresh))
+        while self._blocked and time.monotonic() >= self._retry_at:
+            if not await self._send_first(self._blocked, 1):
+                self._retry_at = time.monotonic() + _RETRY_AFTER
+
+    async def _send_first(self, lists: list[list[GivenBack]], count: int) -> bool:
+        """Removes so many lists, and returns false if they have moved to the end of the blocked ones."""
+        first = lists[:count]
+        given = [each for messages in first for each in messages]
+        try:
+            await self._call(given)
+        except Exception as error:
+            if sqlstate_of(error) not in _BLOCKED:
+                raise
+            del lists[:count]
+            self._blocked += first
+            return False
+        del lists[:count]
+        self._on_sent(given)
+        return True
+
+    async def _call(self, given: list[GivenBack]) -> None:
+        to_park = [each.message for each in given if each.park]
+        may_park = bool(to_park) and await self._control.ask(sql.can_call("park_message(text, uuid)"))
+        try:
+            await self._control.fetch(self._statement(given, "utf-8", may_park=may_park))
+        except Exception as error:
+            if sqlstate_of(error) not in _UNTRANSLATABLE:
+                raise
+            # The database's encoding lacks a character of an error.
+            await self._control.fetch(self._statement(given, "ascii", may_park=may_park))
+        if not may_park:
+            for message in to_park:
+                self._log.cannot_park(message)
+
+    def _statement(self, given: list[GivenBack], encoding: str, *, may_park: bool) -> sql.Statement:
+        rows = [
+            {
+                "id": message.id,
+                "attempt": message.attempt,
+                "error": error and error.encode(encoding, "replace").decode(),
+                "seconds": seconds,
+                "park": park and may_park,
+            }
+            for message, error, seconds, park in given
+        ]
+        return sql.give_back(self._queue, rows)
