@@ -5,12 +5,12 @@ from uuid import UUID
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
-from ._adapters.django import DjangoLink
+from ._adapters.django import DjangoTransaction
 from ._core import sql
 from ._core.scope import refuse_event
 from ._core.sql import Id, MessageOptions, Options
 from ._core.steps import finish
-from ._driver.transaction import Link
+from ._driver.transaction import Transaction
 from ._executor.queue import BaseQueue
 
 __all__ = ["Queue", "enqueue"]
@@ -52,12 +52,12 @@ class Queue(BaseQueue):
     ) -> None:
         """For a test: handles this event now, on the test's connection, and raises the handler's error."""
         statement = sql.put_message(self.name, aggregate_type, aggregate_id, event_type, payload, options)
-        finish(self._deliver(DjangoLink(connections[self.using], is_owned=False), statement))
+        finish(self._deliver(DjangoTransaction(connections[self.using], is_owned=False), statement))
 
-    async def _connect(self) -> Link:
+    async def _connect(self) -> Transaction:
         wrapper = connections.create_connection(self.using)
         options = {name: value for name, value in wrapper.settings_dict["OPTIONS"].items() if name != "pool"}
         wrapper.settings_dict = wrapper.settings_dict | {"OPTIONS": options, "AUTOCOMMIT": True}
         # The connection has a thread of its own, in which the ORM finds it.
         connections[self.using] = wrapper
-        return DjangoLink(wrapper, is_owned=True)
+        return DjangoTransaction(wrapper, is_owned=True)

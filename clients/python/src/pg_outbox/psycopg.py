@@ -12,8 +12,8 @@ from ._core.scope import refuse_event
 from ._core.sql import Id, MessageOptions, Options
 from ._core.steps import finish
 from ._driver.driver import Driver
-from ._driver.seal import Lent, unwrap
-from ._driver.transaction import DriverLink, Link
+from ._driver.seal import SealedConnection, unwrap
+from ._driver.transaction import DriverTransaction, Transaction
 from ._executor.queue import BaseQueue
 
 __all__ = ["AsyncQueue", "Queue", "aenqueue", "enqueue"]
@@ -53,7 +53,7 @@ async def _enqueue(driver: Driver, statement: sql.Statement) -> UUID:
     return UUID((await driver.fetch(statement))[0][0])
 
 
-class _LentConnection(Lent):
+class _SealedConnection(SealedConnection):
     """The worker commits, so commit() and the end of a with block do nothing."""
 
     __slots__ = ()
@@ -64,7 +64,7 @@ class _LentConnection(Lent):
     def rollback(self) -> NoReturn:
         self._attempt.refuse(_ROLLBACK)
 
-    def __enter__(self) -> "_LentConnection":
+    def __enter__(self) -> "_SealedConnection":
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -72,7 +72,7 @@ class _LentConnection(Lent):
             self._attempt.doom(_ROLLBACK)
 
 
-class _LentAsyncConnection(Lent):
+class _SealedAsyncConnection(SealedConnection):
     __slots__ = ()
 
     async def commit(self) -> None:
@@ -81,7 +81,7 @@ class _LentAsyncConnection(Lent):
     async def rollback(self) -> NoReturn:
         self._attempt.refuse(_ROLLBACK)
 
-    async def __aenter__(self) -> "_LentAsyncConnection":
+    async def __aenter__(self) -> "_SealedAsyncConnection":
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -107,12 +107,12 @@ class Queue(BaseQueue):
     ) -> None:
         """For a test: handles this event now, in the connection's transaction, and raises the handler's error."""
         statement = sql.put_message(self.name, aggregate_type, aggregate_id, event_type, payload, options)
-        finish(self._deliver(DriverLink(Psycopg(connection), _LentConnection, is_owned=False), statement))
+        finish(self._deliver(DriverTransaction(Psycopg(connection), _SealedConnection, is_owned=False), statement))
 
-    async def _connect(self) -> Link:
+    async def _connect(self) -> Transaction:
         driver = Psycopg(unwrap(self._open(), Connection))
         await driver.use_autocommit()
-        return DriverLink(driver, _LentConnection, is_owned=True)
+        return DriverTransaction(driver, _SealedConnection, is_owned=True)
 
 
 class AsyncQueue(BaseQueue):
@@ -137,9 +137,11 @@ class AsyncQueue(BaseQueue):
     ) -> None:
         """For a test: handles this event now, in the connection's transaction, and raises the handler's error."""
         statement = sql.put_message(self.name, aggregate_type, aggregate_id, event_type, payload, options)
-        await self._deliver(DriverLink(AsyncPsycopg(connection), _LentAsyncConnection, is_owned=False), statement)
+        await self._deliver(
+            DriverTransaction(AsyncPsycopg(connection), _SealedAsyncConnection, is_owned=False), statement
+        )
 
-    async def _connect(self) -> Link:
+    async def _connect(self) -> Transaction:
         driver = AsyncPsycopg(unwrap(await self._open(), AsyncConnection))
         await driver.use_autocommit()
-        return DriverLink(driver, _LentAsyncConnection, is_owned=True)
+        return DriverTransaction(driver, _SealedAsyncConnection, is_owned=True)

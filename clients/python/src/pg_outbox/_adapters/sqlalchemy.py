@@ -5,14 +5,14 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from sqlalchemy import Connection, Engine, Transaction, event
+from sqlalchemy import Connection, Engine, event
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util import greenlet_spawn
 
 from .._core.scope import is_outside
 from .._core.sql import SEAL, UNSEAL, is_write
-from .._driver.transaction import Guard, Handle, Link
+from .._driver.transaction import Guard, Handle, Transaction
 from .._executor.attempt import Stage, current_attempt
 from .detect import driver_of
 
@@ -46,20 +46,20 @@ def _async_proxy_of(connection: Connection) -> object:
 class _HeldListeners:
     """Stands in for a session's listeners of after_commit, because its commit() only flushes."""
 
-    def __init__(self, listeners: Any, link: "SqlalchemyLink") -> None:
+    def __init__(self, listeners: Any, transaction: "SqlalchemyTransaction") -> None:
         self._listeners = listeners
-        self._link = link
+        self._transaction = transaction
 
     def __call__(self, session: Session) -> None:
         if not session.in_nested_transaction():
-            self._link.note_commit()
+            self._transaction.note_commit()
 
     def __getattr__(self, name: str) -> Any:
         """A handler can add and remove listeners."""
         return getattr(self._listeners, name)
 
 
-class SqlalchemyLink(Link):
+class SqlalchemyTransaction(Transaction):
     def __init__(self, connection: Connection, sessions: Any, *, is_owned: bool) -> None:
         super().__init__(driver_of(connection.connection.driver_connection), is_owned=is_owned)
         self.connection = connection
@@ -69,18 +69,18 @@ class SqlalchemyLink(Link):
         """Whether the handler has written since its last commit()."""
         self._had_open_writes_at: dict[str, bool] = {}
         self._sessions = sessions
-        self._transaction: Transaction
+        self._transaction: ConnectionTransaction
         self._run_listeners: Callable[[], None] | None = None
 
     @classmethod
-    def open(cls, engine: Engine, sessions: Any) -> "SqlalchemyLink":
+    def open(cls, engine: Engine, sessions: Any) -> "SqlalchemyTransaction":
         """It bypasses the application's pool, which may be full, or hold sockets from before a fork."""
         connection = Connection(engine, engine.pool.recreate().connect())
         if getattr(connection.connection.dbapi_connection, "autocommit", False):
             connection.execution_options(isolation_level="READ COMMITTED")
-        link = cls(connection, sessions, is_owned=True)
+        transaction = cls(connection, sessions, is_owned=True)
         connection.detach()
-        return link
+        return transaction
 
     async def begin(self, sql: str) -> None:
         def begin() -> None:
@@ -204,14 +204,14 @@ class SqlalchemyLink(Link):
 
 def _guard(bind: Engine | Connection, statement: str = "", advice: str = _SECOND_SESSION) -> None:
     attempt = current_attempt.get()
-    if not (attempt and isinstance(attempt.link, SqlalchemyLink)):
+    if not (attempt and isinstance(attempt.transaction, SqlalchemyTransaction)):
         return
-    if bind is attempt.link.connection:
+    if bind is attempt.transaction.connection:
         attempt.check()
-        attempt.link.note_statement(statement)
+        attempt.transaction.note_statement(statement)
         return
     is_allowed = attempt.stage >= Stage.COMMITTED or is_outside.get()
-    if not is_allowed and _place_of(bind) == _place_of(attempt.link.connection):
+    if not is_allowed and _place_of(bind) == _place_of(attempt.transaction.connection):
         attempt.refuse(advice)
 
 
@@ -231,9 +231,9 @@ def _after_options(connection: Connection, options: Mapping[str, object]) -> Non
 def _after_transaction(session: Session, transaction: SessionTransaction) -> None:
     """A usual session's close() discards its writes. Here they would be committed."""
     attempt = current_attempt.get()
-    if not (attempt and isinstance(attempt.link, SqlalchemyLink)):
+    if not (attempt and isinstance(attempt.transaction, SqlalchemyTransaction)):
         return
-    if session is attempt.link.session and transaction.parent is None and attempt.link.has_open_writes:
+    if session is attempt.transaction.session and transaction.parent is None and attempt.transaction.has_open_writes:
         attempt.doom(_DISCARDED)
 
 

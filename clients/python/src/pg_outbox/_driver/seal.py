@@ -7,11 +7,11 @@ from typing import Any
 
 from .transaction import Guard
 
-# What these methods return can run statements, so it is lent too.
+# What these methods return can run statements, so it is sealed too.
 _MAKERS = frozenset({"cursor", "execute", "prepare"})
 
 
-class Lent:
+class SealedConnection:
     """Asks the attempt before each call. The connection goes on to serve other messages."""
 
     __slots__ = ("_attempt", "_target")
@@ -53,10 +53,10 @@ class Lent:
 
     def _lend_on(self, name: str, result: Any) -> Any:
         can_run = name in _MAKERS and hasattr(result, "executemany")
-        return LentCursor(self._attempt, result) if can_run else result
+        return SealedCursor(self._attempt, result) if can_run else result
 
 
-class LentCursor(Lent):
+class SealedCursor(SealedConnection):
     """Python looks for special methods only in the class."""
 
     __slots__ = ()
@@ -95,7 +95,7 @@ def unwrap(connection: Any, kind: Any) -> Any:
     """Returns the driver's own connection, for one statement. It refuses anything else, such as a pool."""
     if not isinstance(connection, kind):
         raise TypeError(f"expected one {kind.__name__} of the driver, but got {type(connection).__name__}")
-    if isinstance(connection, Lent):
+    if isinstance(connection, SealedConnection):
         connection._attempt.check()
         return connection._target
     return connection

@@ -5,10 +5,10 @@ from collections.abc import Awaitable, Callable
 from typing import NoReturn
 
 from .._core import sql
-from .._driver.connection import DEADLINE, Line, Lines
+from .._driver.connection import DEADLINE, Connection, Connections
 from .._driver.control import Control
 from .._driver.driver import Driver
-from .._driver.transaction import Link
+from .._driver.transaction import Transaction
 from .._executor.log import logger
 
 # The server ends the session of a listener that has not called for 30 seconds.
@@ -20,15 +20,15 @@ class Listener:
     def __init__(
         self,
         queue: str,
-        lines: Lines,
+        connections: Connections,
         control: Control,
-        source: Callable[[], Awaitable[Link]] | str,
+        source: Callable[[], Awaitable[Transaction]] | str,
         wake: Callable[[], None],
     ) -> None:
         """The source is the queue's own way to connect, or a URL. Any thread must be able to call wake()."""
         self.is_listening = False
         self._queue = queue
-        self._lines = lines
+        self._connections = connections
         self._control = control
         self._source = source
         self._wake = wake
@@ -55,17 +55,17 @@ class Listener:
 
     async def _listen(self) -> None:
         """Returns or raises when the connection is of no more use, as behind a pooler."""
-        line: Line[Link | Driver] = self._lines.open(self._connect)
+        connection: Connection[Transaction | Driver] = self._connections.open(self._connect)
         try:
-            await line.call(lambda connection: _driver_of(connection).use_autocommit())
-            while channel := await line.call(self._renew):
+            await connection.call(lambda client: _driver_of(client).use_autocommit())
+            while channel := await connection.call(self._renew):
                 self._retry_after = _FIRST_RETRY_AFTER
                 self._tune(is_listening=True)
-                await self._watch(line, channel)
+                await self._watch(connection, channel)
         finally:
-            self._lines.close(line)
+            self._connections.close(connection)
 
-    async def _connect(self) -> Link | Driver:
+    async def _connect(self) -> Transaction | Driver:
         if not isinstance(self._source, str):
             return await self._source()
         assert self._control.driver_class
@@ -73,14 +73,14 @@ class Listener:
         driver.own()
         return driver
 
-    async def _renew(self, connection: Link | Driver) -> str | None:
-        driver = _driver_of(connection)
+    async def _renew(self, client: Transaction | Driver) -> str | None:
+        driver = _driver_of(client)
         channel: str | None = (await driver.fetch(sql.listen(self._queue, driver.pid())))[0][0]
         return channel
 
-    async def _watch(self, line: Line[Link | Driver], channel: str) -> None:
-        await line.call(
-            lambda connection: _driver_of(connection).watch(channel, _RENEW_AFTER, self._wake), _RENEW_AFTER + DEADLINE
+    async def _watch(self, connection: Connection[Transaction | Driver], channel: str) -> None:
+        await connection.call(
+            lambda client: _driver_of(client).watch(channel, _RENEW_AFTER, self._wake), _RENEW_AFTER + DEADLINE
         )
 
     def _tune(self, *, is_listening: bool) -> None:
@@ -90,5 +90,5 @@ class Listener:
             self._wake()
 
 
-def _driver_of(connection: Link | Driver) -> Driver:
-    return connection.driver if isinstance(connection, Link) else connection
+def _driver_of(client: Transaction | Driver) -> Driver:
+    return client.driver if isinstance(client, Transaction) else client

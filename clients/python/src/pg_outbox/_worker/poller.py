@@ -1,4 +1,4 @@
-"""How long an idle worker sleeps, and how far a busy one receives ahead."""
+"""Decides when a worker looks for messages: how long it sleeps, and how far it receives ahead."""
 
 import math
 import time
@@ -23,7 +23,7 @@ def _wait_of(given: GivenBack) -> float:
     return 0 if given.error is None else min(0.05 * 2.0 ** min(given.message.attempt, 30), 600)
 
 
-class Pace:
+class Poller:
     """A worker always polls, because no notification tells of a retry or a lapsed lease."""
 
     def __init__(self, poll_interval: float | None) -> None:
@@ -46,7 +46,7 @@ class Pace:
         self._retries = sorted({*self._retries, *(now + _wait_of(each) for each in given)})[:_MAX_RETRIES]
 
     def ahead(self) -> int:
-        """Returns how many messages to receive beyond the free places: as many as were handled lately."""
+        """Returns how many messages to receive beyond the free slots: as many as were handled lately."""
         now = time.monotonic()
         self._handled_lately *= 0.5 ** ((now - self._decayed_at) / _HALF_LIFE)
         self._decayed_at = now
