@@ -16,7 +16,6 @@ from typing import Any
 from signals import emit
 
 from pg_outbox import Event, Park, RetryAfter, cancelled
-from pg_outbox._core.steps import finish
 
 INSERT = "INSERT INTO effects (queue, aggregate, event, attempt, name) VALUES ({})"
 
@@ -36,6 +35,13 @@ class Script:
 class Unreadable(Exception):
     def __str__(self) -> str:
         raise SystemExit("this error has no text")
+
+
+def finish(steps: Coroutine[Any, Any, None]) -> None:
+    """Runs a coroutine that never suspends."""
+    with suppress(StopIteration):
+        steps.send(None)
+        raise RuntimeError("a blocking client has suspended")
 
 
 class Threads:
