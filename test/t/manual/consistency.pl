@@ -86,7 +86,7 @@ sub links_without_inbox
 
 nowhere('a link that names the inbox leads to a text about it', \&links_without_inbox);
 
-my ($of_stop) = page_text('clients/typescript/src/worker.ts') =~ /^export interface StopOptions (.*?)^\}/ms;
+my ($of_stop) = page_text('clients/typescript/src/worker/worker.ts') =~ /^export interface StopOptions (.*?)^\}/ms;
 my @options = (page_text('clients/typescript/src/options.ts') . $of_stop) =~ /^\t(\w+)\??:/mg;
 my $of_library = join('', map { page_text($_) } qw(docs/typescript.md docs/libraries.md clients/typescript/README.md));
 

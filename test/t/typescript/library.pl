@@ -153,14 +153,14 @@ append_to_file("$with_old_client/package.json", '{"dependencies": {"postgres": "
 my (undef, $complaint) = run_command([ 'env', '-C', $with_old_client, qw(npm install --offline --no-audit), $packed ]);
 like($complaint, qr/ERESOLVE.*peerOptional postgres\@">=4/s, 'npm reports a conflict with postgres.js 3');
 
-# An adapter's declarations may import its own client, and no other. None may import postgres-adapter, which needs one.
+# An adapter's declarations may import its own client, and no other. None may import pooled.js, which needs one.
 my %client_of = (pg => 'pg', postgres => 'postgres', kysely => 'kysely', typeorm => 'typeorm',
-	drizzle => 'drizzle-orm', pglite => '@electric-sql/pglite', 'postgres-adapter' => 'postgres');
+	drizzle => 'drizzle-orm', pglite => '@electric-sql/pglite', pooled => 'postgres');
 my @imports;
-foreach my $file (glob("$installed/build/*/{,adapters/}*.d.ts"))
+foreach my $file (glob("$installed/build/*/{,*/,*/*/}*.d.ts"))
 {
 	my ($name) = $file =~ m{([\w-]+)\.d\.ts$};
-	my @packages = slurp_file($file) =~ /^import .* from '([^.'][^']*|.*postgres-adapter.*)'/mg;
+	my @packages = slurp_file($file) =~ m{^import .* from '([^.'][^']*|.*/pooled\.js)'}mg;
 
 	push @imports, map { "$name: $_" } grep { $_ ne ($client_of{$name} // '') } @packages;
 }

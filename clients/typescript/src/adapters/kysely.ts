@@ -1,11 +1,11 @@
 import { CompiledQuery, DummyDriver, Kysely, PostgresIntrospector } from 'kysely'
 import type { DatabaseConnection, Dialect, KyselyPlugin, Transaction } from 'kysely'
-import { callbackAdapter, type Adapter } from '../adapter.js'
-import { pgListener } from '../pg-listener.js'
-import { watchPool } from '../pool-watch.js'
-import { outlastLostConnections, sizeOf, type PoolEvents } from '../pool.js'
-import type { Seal } from '../seal.js'
-import type { Session } from '../session.js'
+import type { Session } from '../driver/connection.js'
+import { callbackAdapter, type Adapter } from '../driver/driver.js'
+import type { Seal } from '../driver/seal.js'
+import { pgListener } from './pg/listener.js'
+import { watchPool } from './pg/pool-watch.js'
+import { outlastLostConnections, sizeOf, type PoolEvents } from './pg/pool.js'
 
 function sealConnection(connection: DatabaseConnection, seal: Seal, session: Session): DatabaseConnection {
 	const admit = (query: CompiledQuery) => ({ ...query, sql: seal.admit(query.sql) })

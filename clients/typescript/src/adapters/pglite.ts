@@ -1,5 +1,5 @@
 import type { PGliteInterface, Transaction } from '@electric-sql/pglite'
-import { callbackAdapter, type Adapter } from '../adapter.js'
+import { callbackAdapter, type Adapter } from '../driver/driver.js'
 
 /** The adapter for PGlite without an ORM. PGlite has one connection, so a handler must use only its transaction. */
 export function pgliteAdapter(db: Pick<PGliteInterface, 'transaction'>): Adapter<Transaction> {

@@ -1,6 +1,6 @@
 import type postgres from 'postgres'
-import type { Adapter, ListenConnection } from '../adapter.js'
-import { pooledAdapter } from '../postgres-adapter.js'
+import type { Adapter, ListenConnection } from '../driver/driver.js'
+import { pooledAdapter } from './postgres/pooled.js'
 
 /** With these options and the application's others, postgres.js makes the connection of its own `sql.listen()`. */
 const FOR_LISTENING = {

@@ -1,7 +1,7 @@
 // What the library needs from a database client, and how most clients provide it.
+import { valueOf } from '../core/sql.js'
+import { WatchedSession, type Session } from './connection.js'
 import { CHECK, Seal } from './seal.js'
-import { WatchedSession, type Session } from './session.js'
-import { valueOf } from './sql.js'
 
 /** Connects the library to a database client, whose transactions have the type `Tx`. */
 export interface Adapter<Tx> {

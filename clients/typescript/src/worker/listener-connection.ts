@@ -1,6 +1,6 @@
 // A listener's connection. Each call has a deadline, and fails at once if the connection is closed or lost.
-import type { Adapter, ListenConnection } from './adapter.js'
-import { within } from './timers.js'
+import { within } from '../core/timers.js'
+import type { Adapter, ListenConnection } from '../driver/driver.js'
 
 export type ListenSource = Pick<Adapter<never>, 'openListener'>
 

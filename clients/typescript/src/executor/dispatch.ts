@@ -1,5 +1,5 @@
 // Passes the messages of a transaction to the application's handlers, by their event types.
-import type { Handler, OtherMessage } from './events.js'
+import type { Handler, OtherMessage } from '../core/message.js'
 
 export type Dispatch<Tx> = Handler<OtherMessage[], Tx>
 type AnyHandler<Tx> = Handler<OtherMessage, Tx>

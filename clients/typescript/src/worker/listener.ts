@@ -1,11 +1,11 @@
 // Wakes workers when their queues get messages, through one connection outside the pool.
 //
 // Nothing here is an error, because a worker that is not woken still polls.
-import { codeOf } from './errors.js'
-import { Line, type ListenSource } from './line.js'
-import * as sql from './sql.js'
-import { within } from './timers.js'
-import { untraced, type OpenTelemetry } from './tracing.js'
+import { codeOf } from '../core/errors.js'
+import * as sql from '../core/sql.js'
+import { untraced, type OpenTelemetry } from '../core/telemetry/tracing.js'
+import { within } from '../core/timers.js'
+import { Line, type ListenSource } from './listener-connection.js'
 
 export interface Sleeper {
 	readonly queue: string

@@ -3,10 +3,10 @@
 // The handler, TypeORM's subscribers and a wrapper of `transaction()` all share that runner with TypeORM itself.
 // So its calls end the transaction only once the handler is over, and only a handler that has succeeded can commit.
 import type { QueryRunner } from 'typeorm'
-import { PgTransaction } from './pg-transaction.js'
-import type { PgClient } from './pool.js'
-import { overriding } from './seal.js'
-import type { Session } from './session.js'
+import type { Session } from '../../driver/connection.js'
+import { overriding } from '../../driver/seal.js'
+import type { PgClient } from '../pg/pool.js'
+import { PgTransaction } from '../pg/transaction.js'
 
 /** The depth is not public. It is 1 outside all savepoints. */
 type Runner = QueryRunner & { transactionDepth: number }

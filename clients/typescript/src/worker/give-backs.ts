@@ -1,8 +1,8 @@
 // The messages that a worker has yet to give back. Each stays until its call succeeds, so it outlasts a lost database.
 import { setTimeout as sleep } from 'node:timers/promises'
-import { codeOf, LOCK_NOT_AVAILABLE, QUERY_CANCELED } from './errors.js'
-import type { Queue } from './queue.js'
-import type { GivenBack } from './sql.js'
+import { codeOf, LOCK_NOT_AVAILABLE, QUERY_CANCELED } from '../core/errors.js'
+import type { GivenBack } from '../core/sql.js'
+import type { Queue } from '../executor/queue.js'
 
 /** receive() leaves a lapsed lease alone for a second, so the next try must come sooner. */
 const RETRY_MS = 500

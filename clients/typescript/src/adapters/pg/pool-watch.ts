@@ -4,8 +4,8 @@
 // one when it lends it, and the transaction has got the one that sends the first BEGIN of its asynchronous
 // context.
 import { AsyncLocalStorage } from 'node:async_hooks'
+import type { Session } from '../../driver/connection.js'
 import { destroy, textOf, type PgClient, type PoolEvents } from './pool.js'
-import type { Session } from './session.js'
 
 /** A transaction's use of a connection. */
 interface Loan {

@@ -2,9 +2,9 @@
 //
 // The seal is a proxy around what `$transaction()` passes to its callback. An extension of the client would not do,
 // because its `$transaction()` can bypass a wrapper of the application, or be bypassed by one.
-import { describe } from './errors.js'
-import { CHECK, type Seal } from './seal.js'
-import type { Session } from './session.js'
+import { describe } from '../../core/errors.js'
+import type { Session } from '../../driver/connection.js'
+import { CHECK, type Seal } from '../../driver/seal.js'
 
 export interface Transaction {
 	$queryRawUnsafe(statement: string, ...values: string[]): PromiseLike<unknown>

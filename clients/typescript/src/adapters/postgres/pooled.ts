@@ -1,10 +1,10 @@
 // The part of the adapter for postgres.js that Drizzle shares. It must not import that package, which can be missing.
 import type postgres from 'postgres'
-import { callbackAdapter, READ_COMMITTED, type Adapter } from './adapter.js'
-import { sizeOf } from './pool.js'
-import { sealPostgres } from './postgres-transaction.js'
-import type { Seal } from './seal.js'
-import { WatchedSession, type Session } from './session.js'
+import { WatchedSession, type Session } from '../../driver/connection.js'
+import { callbackAdapter, READ_COMMITTED, type Adapter } from '../../driver/driver.js'
+import type { Seal } from '../../driver/seal.js'
+import { sizeOf } from '../pg/pool.js'
+import { sealPostgres } from './transaction.js'
 
 export function pooledAdapter<Types extends Record<string, unknown>>(
 	sql: postgres.Sql<Types>,

@@ -1,5 +1,5 @@
 // Reads a structured CloudEvent, whose body is an envelope with both the attributes and the data.
-import type { OtherMessage } from './events.js'
+import type { OtherMessage } from './message.js'
 
 type Envelope = Record<string, unknown>
 

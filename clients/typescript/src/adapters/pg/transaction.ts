@@ -1,7 +1,7 @@
 // A handler's transaction on a client of node-postgres, which pg, Drizzle and TypeORM share.
+import type { Session } from '../../driver/connection.js'
+import { overriding, Seal, SKIPPED } from '../../driver/seal.js'
 import { destroy, textOf, type PgClient } from './pool.js'
-import { overriding, Seal, SKIPPED } from './seal.js'
-import type { Session } from './session.js'
 
 type Callback = (error: unknown) => void
 

@@ -1,5 +1,5 @@
 // How long an idle worker sleeps. It always polls, because no notification tells of a retry or a lapsed lease.
-import type { GivenBack } from './sql.js'
+import type { GivenBack } from '../core/sql.js'
 
 const WHILE_LISTENING = { minMs: 100, maxMs: 2000 }
 const WHILE_POLLING = { minMs: 5, maxMs: 100 }

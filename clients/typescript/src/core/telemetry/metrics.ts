@@ -1,5 +1,5 @@
 // Counts and times the attempts, by OpenTelemetry's conventions for messaging.
-import { typeOf } from './errors.js'
+import { typeOf } from '../errors.js'
 import { attributesOf, SCOPE, type Meter, type OpenTelemetry } from './tracing.js'
 
 const BUCKETS = [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10]

@@ -2,7 +2,7 @@
 //
 // Only the library ends that transaction. So a handler's BEGIN and COMMIT are skipped, its ROLLBACK fails the attempt,
 // and its handle refuses all statements once it has returned.
-import type { Session } from './session.js'
+import type { Session } from './connection.js'
 
 /** Replaces a text that only begins or ends a transaction. The server accepts it even after an error. */
 export const SKIPPED = '-- outbox ends this transaction itself'

@@ -1,5 +1,5 @@
 // A listener's connection with the settings of a pool of node-postgres.
-import type { Adapter } from './adapter.js'
+import type { Adapter } from '../../driver/driver.js'
 import { destroy, type PgClient } from './pool.js'
 
 interface Client {

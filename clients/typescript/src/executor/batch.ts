@@ -1,7 +1,7 @@
 // What becomes of the messages that were received for one handler. A single message is a batch of one.
-import type { OtherMessage } from './events.js'
-import type { GivenBack } from './sql.js'
-import { failure, steeringOf } from './steering.js'
+import type { OtherMessage } from '../core/message.js'
+import type { GivenBack } from '../core/sql.js'
+import { failure, steeringOf } from '../core/steering.js'
 
 export function untried(messages: OtherMessage[], retryAfterMs?: number): GivenBack[] {
 	return messages.map(message => ({ message, error: null, retryAfterMs }))

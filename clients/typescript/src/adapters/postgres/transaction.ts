@@ -2,8 +2,8 @@
 //
 // postgres.js refuses statements after the end of a transaction, but not the SQL text COMMIT. A query can also be a
 // mere fragment of another, so the seal looks at it only when it runs. That needs fields which are not public.
-import type { Seal } from './seal.js'
-import type { Session } from './session.js'
+import type { Session } from '../../driver/connection.js'
+import type { Seal } from '../../driver/seal.js'
 
 interface Query {
 	text: string

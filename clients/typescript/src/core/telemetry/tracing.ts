@@ -1,6 +1,6 @@
 // Carries a W3C trace context from producers to handlers.
-import { describe, typeOf } from './errors.js'
-import type { OtherMessage } from './events.js'
+import { describe, typeOf } from '../errors.js'
+import type { OtherMessage } from '../message.js'
 
 type Headers = Record<string, string>
 
