@@ -1,6 +1,6 @@
 // What the library needs from a database client, and how most clients provide it.
 import { valueOf } from '../core/sql.js'
-import { WatchedSession, type Session } from './connection.js'
+import { Connection, type Session } from './connection.js'
 import { CHECK, Seal } from './seal.js'
 
 /** Connects the library to a database client, whose transactions have the type `Tx`. */
@@ -55,10 +55,10 @@ export function callbackAdapter<Tx>(client: CallbackClient<Tx>): Adapter<Tx> {
 		query: (...parameters) => client.query(...parameters),
 		isOutsideTransaction: tx => client.isOutsideTransaction?.(tx) ?? false,
 
-		queryAlone: (statement, session = new WatchedSession()) =>
+		queryAlone: (statement, session = new Connection()) =>
 			begin(READ_COMMITTED, tx => client.query(tx, statement, []), session),
 
-		transaction(firstStatement, work, session = new WatchedSession()) {
+		transaction(firstStatement, work, session = new Connection()) {
 			const seal = new Seal(session)
 
 			async function workAndCheck(tx: Tx): Promise<void> {

@@ -6,7 +6,7 @@ export type ListenSource = Pick<Adapter<never>, 'openListener'>
 
 const ANSWER_MS = 8000
 
-export class Line {
+export class ListenerConnection {
 	isClosed = false
 	private readonly connection: ListenConnection | undefined
 	private failCall = () => {}

@@ -5,7 +5,7 @@ import { codeOf } from '../core/errors.js'
 import * as sql from '../core/sql.js'
 import { untraced, type OpenTelemetry } from '../core/telemetry/tracing.js'
 import { within } from '../core/timers.js'
-import { Line, type ListenSource } from './listener-connection.js'
+import { ListenerConnection, type ListenSource } from './listener-connection.js'
 
 export interface Sleeper {
 	readonly queue: string
@@ -75,29 +75,29 @@ export class Listener {
 
 	/** Returns or throws when the connection is of no more use. */
 	private async listen(): Promise<void> {
-		const line = new Line(this.source, channel => this.notify(channel), () => this.interrupt())
+		const connection = new ListenerConnection(this.source, channel => this.notify(channel), () => this.interrupt())
 
-		this.hangUp = () => line.close()
+		this.hangUp = () => connection.close()
 		try {
-			const pid = await line.connect()
+			const pid = await connection.connect()
 
-			while (!line.isClosed) {
+			while (!connection.isClosed) {
 				const interrupted = this.nextInterrupt()
 
-				for (const sleeper of [...this.channels.keys()]) await this.renew(sleeper, line, pid)
+				for (const sleeper of [...this.channels.keys()]) await this.renew(sleeper, connection, pid)
 				// Behind a pooler, the connection could keep a session from others.
 				if (![...this.channels.values()].some(Boolean)) return
 				this.retryMs = FIRST_RETRY_MS
 				await within(RENEW_MS, interrupted)
 			}
 		} finally {
-			line.close()
+			connection.close()
 		}
 	}
 
-	private async renew(sleeper: Sleeper, line: Line, pid: number): Promise<void> {
+	private async renew(sleeper: Sleeper, connection: ListenerConnection, pid: number): Promise<void> {
 		try {
-			const [row] = await line.query(sql.listen(sleeper.queue, pid))
+			const [row] = await connection.query(sql.listen(sleeper.queue, pid))
 
 			this.tune(sleeper, sql.valueOf(row))
 		} catch (error) {

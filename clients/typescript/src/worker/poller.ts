@@ -1,4 +1,4 @@
-// How long an idle worker sleeps. It always polls, because no notification tells of a retry or a lapsed lease.
+// Decides when an idle worker looks again. It always polls, because no notification tells of a retry or a lapsed lease.
 import type { GivenBack } from '../core/sql.js'
 
 const WHILE_LISTENING = { minMs: 100, maxMs: 2000 }
@@ -11,7 +11,7 @@ function backOffMs(attempt: number): number {
 	return Math.min(50 * 2 ** attempt, 600_000)
 }
 
-export class Pace {
+export class Poller {
 	private activeAt = performance.now()
 	/** The times at which the messages that this worker has given back are due, in ascending order. */
 	private retries: number[] = []

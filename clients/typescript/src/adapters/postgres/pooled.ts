@@ -1,6 +1,6 @@
 // The part of the adapter for postgres.js that Drizzle shares. It must not import that package, which can be missing.
 import type postgres from 'postgres'
-import { WatchedSession, type Session } from '../../driver/connection.js'
+import { Connection, type Session } from '../../driver/connection.js'
 import { callbackAdapter, READ_COMMITTED, type Adapter } from '../../driver/driver.js'
 import type { Seal } from '../../driver/seal.js'
 import { sizeOf } from '../pg/pool.js'
@@ -23,7 +23,7 @@ export function pooledAdapter<Types extends Record<string, unknown>>(
 		...adapter,
 
 		// Unlike the BEGIN of sql.begin(), a statement on a reserved connection can be canceled.
-		async queryAlone(statement, session = new WatchedSession()) {
+		async queryAlone(statement, session = new Connection()) {
 			const reserved = await sql.reserve()
 
 			try {
