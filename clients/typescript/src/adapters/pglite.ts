@@ -1,5 +1,6 @@
 import type { PGliteInterface, Transaction } from '@electric-sql/pglite'
-import { callbackAdapter, type Adapter } from '../driver/driver.js'
+import type { Adapter } from '../driver/driver.js'
+import { callbackAdapter } from '../driver/transaction.js'
 
 /** The adapter for PGlite without an ORM. PGlite has one connection, so a handler must use only its transaction. */
 export function pgliteAdapter(db: Pick<PGliteInterface, 'transaction'>): Adapter<Transaction> {

@@ -1,8 +1,9 @@
 // The part of the adapter for postgres.js that Drizzle shares. It must not import that package, which can be missing.
 import type postgres from 'postgres'
 import { Connection, type Session } from '../../driver/connection.js'
-import { callbackAdapter, READ_COMMITTED, type Adapter } from '../../driver/driver.js'
+import type { Adapter } from '../../driver/driver.js'
 import type { Seal } from '../../driver/seal.js'
+import { callbackAdapter, READ_COMMITTED } from '../../driver/transaction.js'
 import { sizeOf } from '../pg/pool.js'
 import { sealPostgres } from './transaction.js'
 

@@ -1,0 +1,71 @@
+// Runs one handler at a time, and decides what goes back to the queue after each attempt.
+import { ALREADY_TAKEN, codeOf, SERIALIZATION_FAILURE } from '../core/errors.js'
+import type { OtherMessage } from '../core/message.js'
+import { steeringOf } from '../core/steering.js'
+import { Attempt, type AttemptSetup } from '../executor/attempt.js'
+import { Batch } from '../executor/batch.js'
+import type { GiveBacks } from './give-backs.js'
+
+/** What the slots of a worker share. */
+export interface SlotSetup<Tx> extends AttemptSetup<Tx> {
+	giveBacks: GiveBacks<Tx>
+	isStopping(): boolean
+	onCommitted(): void
+	onFailed(): void
+	onDatabaseFailed(error: unknown): void
+}
+
+export class Slot<Tx> {
+	attempt: Attempt<Tx> | undefined
+	/** The time at which the current messages were received. */
+	receivedAt = 0
+
+	constructor(private readonly setup: SlotSetup<Tx>) {}
+
+	/** Resolves when each of the messages has been committed, or is among the give-backs. It never rejects. */
+	async handle(messages: OtherMessage[], receivedAt: number): Promise<void> {
+		const { giveBacks, log } = this.setup
+		const batch = new Batch(messages)
+
+		this.receivedAt = receivedAt
+		while (batch.current && !this.setup.isStopping()) await this.tryPart(batch, batch.current)
+		if (batch.current) giveBacks.add(batch.abandon())
+		if (batch.failureOfNoMessage) log.failedOnlyTogether(messages, batch.failureOfNoMessage.error)
+	}
+
+	private async tryPart(batch: Batch, messages: OtherMessage[]): Promise<void> {
+		const attempt = new Attempt(this.setup, messages)
+
+		this.attempt = attempt
+		try {
+			await attempt.run()
+			batch.committed()
+			this.setup.onCommitted()
+		} catch (error) {
+			if (attempt.hasBegun) this.handlerFailed(batch, attempt, error)
+			else this.couldNotBegin(batch, error)
+			this.setup.onFailed()
+		} finally {
+			this.attempt = undefined
+		}
+	}
+
+	private couldNotBegin(batch: Batch, error: unknown): void {
+		const { giveBacks } = this.setup
+		const code = codeOf(error)
+
+		if (code === ALREADY_TAKEN) return giveBacks.add(batch.refused())
+		giveBacks.add(batch.abandon())
+		if (code !== SERIALIZATION_FAILURE && !this.setup.isStopping()) this.setup.onDatabaseFailed(error)
+	}
+
+	private handlerFailed(batch: Batch, attempt: Attempt<Tx>, error: unknown): void {
+		const { giveBacks, log } = this.setup
+		const isExcused = attempt.wasAskedToStop && !steeringOf(error)
+		const given = isExcused ? batch.abandon() : batch.failed(error, attempt.wasInterrupted)
+
+		// Nothing is given back for a batch that is halved. Its guilty message will fail again, alone.
+		if (given.length > 0) attempt.messages.forEach(message => log.handlerFailed(message, error))
+		giveBacks.add(given)
+	}
+}
