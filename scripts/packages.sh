@@ -251,10 +251,11 @@ find_newer_node() {
 # Exports OLDEST_PYTHON_BIN and NEWEST_PYTHON_BIN as the folders of two environments for the Python library, because
 # Debian's Django and SQLAlchemy are too old. Without micromamba they stay unset, and those tests skip.
 find_pythons() {
-	local both=(psycopg=3.3 psycopg-pool psycopg2 greenlet pydantic pytest pytest-django pytest-asyncio opentelemetry-api)
-	local oldest=(python=3.11 django=5.2 sqlalchemy=2.1 asyncpg=0.31 fastapi anyio opentelemetry-sdk
-		ruff=0.16 mypy=2.3 hatchling pip)
-	local newest=(python=3.14 django=6 sqlalchemy=2.0)
+	local both=(psycopg=3.3 psycopg-pool psycopg2 greenlet pydantic flask-sqlalchemy=3.1 opentelemetry-api
+		pytest pytest-django pytest-asyncio)
+	local oldest=(python=3.11 django=5.2 sqlalchemy=2.1 asyncpg=0.31 fastapi anyio gevent
+		opentelemetry-sdk opentelemetry-instrumentation ruff=0.16 mypy=2.3 hatchling pip)
+	local newest=(python=3.14 django=6 sqlalchemy=2.0 sqlmodel)
 	[ -z "${OLDEST_PYTHON_BIN:-}" ] && command -v micromamba >/dev/null || return 0
 	if conda_create oldest-python "${both[@]}" "${oldest[@]}" &&
 		conda_create newest-python "${both[@]}" "${newest[@]}"; then
