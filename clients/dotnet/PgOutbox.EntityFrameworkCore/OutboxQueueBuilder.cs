@@ -10,7 +10,7 @@ namespace PgOutbox;
 public sealed class OutboxQueueBuilder<TContext> : OutboxQueueOptions where TContext : DbContext
 {
     private readonly IServiceCollection services;
-    private readonly Dictionary<string, Func<QueueSession, QueueMessage, CancellationToken, Task>> handlers = [];
+    private readonly Dictionary<string, Func<QueueConnection, QueueMessage, CancellationToken, Task>> handlers = [];
 
     internal OutboxQueueBuilder(IServiceCollection services)
     {
@@ -39,17 +39,18 @@ public sealed class OutboxQueueBuilder<TContext> : OutboxQueueOptions where TCon
         services.TryAddScoped<THandler>();
         return this;
 
-        Task Handle(QueueSession session, QueueMessage message, CancellationToken token) => session.Services
+        Task Handle(QueueConnection connection, QueueMessage message, CancellationToken token) => connection.Services
             .GetRequiredService<THandler>()
-            .HandleAsync((TContext)session.Db, message.Read<TPayload>(json), message, token);
+            .HandleAsync((TContext)connection.Db, message.Read<TPayload>(json), message, token);
     }
 
-    internal Task DispatchAsync(QueueSession session, IReadOnlyList<QueueMessage> messages, CancellationToken token)
+    internal Task DispatchAsync(
+        QueueConnection connection, IReadOnlyList<QueueMessage> messages, CancellationToken token)
     {
         var message = messages[0];
         if (handlers.TryGetValue(message.Type, out var handler))
         {
-            return handler(session, message, token);
+            return handler(connection, message, token);
         }
         return IgnoreUnknownTypes
             ? Task.CompletedTask

@@ -46,8 +46,8 @@ public static class QueueExtensions
         services.TryAddScoped<THandler>();
         return Add(services, new(queue, options, typeof(TContext), services, Handle));
 
-        static Task Handle(QueueSession session, IReadOnlyList<QueueMessage> messages, CancellationToken token) =>
-            session.Services.GetRequiredService<THandler>().HandleAsync((TContext)session.Db, messages[0], token);
+        static Task Handle(QueueConnection connection, IReadOnlyList<QueueMessage> messages, CancellationToken token) =>
+            connection.Services.GetRequiredService<THandler>().HandleAsync((TContext)connection.Db, messages[0], token);
     }
 
     /// <summary>Handles a queue with a handler for each event type, for as long as the host runs.</summary>
@@ -88,9 +88,9 @@ public static class QueueExtensions
         services.TryAddScoped<THandler>();
         return Add(services, new(queue, builder, typeof(TContext), services, Handle) { BatchSize = builder.BatchSize });
 
-        Task Handle(QueueSession session, IReadOnlyList<QueueMessage> messages, CancellationToken token) =>
+        Task Handle(QueueConnection connection, IReadOnlyList<QueueMessage> messages, CancellationToken token) =>
             builder.Read(messages) is [_, ..] batch
-                ? session.Services.GetRequiredService<THandler>().HandleAsync((TContext)session.Db, batch, token)
+                ? connection.Services.GetRequiredService<THandler>().HandleAsync((TContext)connection.Db, batch, token)
                 : Task.CompletedTask;
     }
 
@@ -139,14 +139,14 @@ public static class QueueExtensions
 
         var scopes = services.GetRequiredService<IServiceScopeFactory>();
         var log = new QueueLog(queue, services.GetRequiredService<ILoggerFactory>());
-        await using var loop = new LoopConnection(definition, scopes);
-        var receiver = new QueueReceiver(definition, loop, log, isTest: true);
-        var dispatcher = new QueueDispatcher(definition, scopes, receiver, log, alarm: null);
+        await using var control = new ControlConnection(definition, scopes);
+        var receiver = new QueueReceiver(definition, control, log, isTest: true);
+        var slot = new Slot(definition, scopes, receiver, log, poller: null);
         var handled = 0;
-        while (await receiver.ReceiveAsync(places: 1, cancellationToken) is [var delivery])
+        while (await receiver.ReceiveAsync(slots: 1, cancellationToken) is [var batch])
         {
-            await dispatcher.HandleAsync(delivery, cancellationToken, cancellationToken);
-            handled += delivery.Handled;
+            await slot.HandleAsync(batch, cancellationToken, cancellationToken);
+            handled += batch.Handled;
         }
         return handled;
     }

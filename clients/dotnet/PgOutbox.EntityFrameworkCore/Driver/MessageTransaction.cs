@@ -4,9 +4,9 @@ using Npgsql;
 
 namespace PgOutbox;
 
-// The transaction that takes a message or a batch. The queue's own connection can look at it and end it, while the
+// The transaction that takes a message or a batch. The control connection can look at it and end it, while the
 // handler's connection is busy or dead.
-internal sealed class MessageTransaction(QueueDefinition queue, QueueSession session, LoopConnection loop)
+internal sealed class MessageTransaction(QueueDefinition queue, QueueConnection connection, ControlConnection control)
 {
     private const string NotThereToTake = "OBQ01";
 
@@ -57,7 +57,8 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueSession ses
     // Whether a statement runs on the connection, or a reader is open.
     public bool IsBusy => (State & (ConnectionState.Executing | ConnectionState.Fetching)) != 0;
 
-    public ConnectionState State => (session.Connection as NpgsqlConnection)?.FullState ?? session.Connection.State;
+    public ConnectionState State =>
+        (connection.DbConnection as NpgsqlConnection)?.FullState ?? connection.DbConnection.State;
 
     // Whether a statement that begins now can be a handler's on this connection, and has to be judged. While the
     // library ends the transaction, the connection is busy whatever the handler's branches do on other connections.
@@ -72,7 +73,7 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueSession ses
                 return false;
             }
             // The server has answered, so this wait is short.
-            if (!seen.Wait(QueueSession.Deadline) || (IsBusy && seen == ending))
+            if (!seen.Wait(QueueConnection.Deadline) || (IsBusy && seen == ending))
             {
                 return true;
             }
@@ -83,13 +84,13 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueSession ses
     // Returns false if a message was no longer there.
     public async Task<bool> TakeAsync(QueueMessage[] messages)
     {
-        transaction = await session.Db.Database.BeginTransactionAsync();
+        transaction = await connection.Db.Database.BeginTransactionAsync();
         try
         {
             var take = queue.HasBatches ? TakeManySql : TakeSql;
             var sql = queue.Options.RefuseSqlCommit ? $"{DeclareSealSql}; {take}" : take;
             object ids = queue.HasBatches ? Array.ConvertAll(messages, message => message.Id) : messages[0].Id;
-            var rows = await session.QueryAsync(sql, queue.Name, ids, mark.High, mark.Low);
+            var rows = await connection.QueryAsync(sql, queue.Name, ids, mark.High, mark.Low);
             onServer = ((int)rows[0][0], (string)rows[0][1]);
             return true;
         }
@@ -103,9 +104,9 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueSession ses
     {
         if (queue.Options.RefuseSqlCommit)
         {
-            await session.QueryAsync(CloseSealSql);
+            await connection.QueryAsync(CloseSealSql);
         }
-        else if (!onServer.Id.Equals((await session.QueryAsync(CheckSql))[0][0]))
+        else if (!onServer.Id.Equals((await connection.QueryAsync(CheckSql))[0][0]))
         {
             throw Seal.Ended();
         }
@@ -128,7 +129,7 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueSession ses
             }
             if (transaction is not null && Seal.IsOpen(transaction.GetDbTransaction()))
             {
-                await EndAsync(() => session.QueryAsync("ROLLBACK")).WaitAsync(QueueSession.Deadline);
+                await EndAsync(() => connection.QueryAsync("ROLLBACK")).WaitAsync(QueueConnection.Deadline);
             }
             return true;
         }
@@ -139,7 +140,7 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueSession ses
     }
 
     // Ends the session if it still has the transaction. Closing the socket would not end a running statement.
-    public Task TerminateAsync() => loop.QueryAsync(TerminateSql, [mark.High, mark.Low]);
+    public Task TerminateAsync() => control.QueryAsync(TerminateSql, [mark.High, mark.Low]);
 
     public ValueTask ForgetAsync() => transaction?.DisposeAsync() ?? default;
 
@@ -161,11 +162,11 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueSession ses
     {
         try
         {
-            return await loop.QueryAsync(StatusSql, [onServer.Pid, onServer.Id]);
+            return await control.QueryAsync(StatusSql, [onServer.Pid, onServer.Id]);
         }
         catch (Exception)
         {
-            // The loop logs an outage when it next tries to receive.
+            // The worker logs an outage when it next tries to receive.
             return null;
         }
     }

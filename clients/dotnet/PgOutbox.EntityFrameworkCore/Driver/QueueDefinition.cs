@@ -4,7 +4,7 @@ namespace PgOutbox;
 
 // Only a batch handler gets more than one message.
 internal delegate Task MessageHandler(
-    QueueSession session, IReadOnlyList<QueueMessage> messages, CancellationToken token);
+    QueueConnection connection, IReadOnlyList<QueueMessage> messages, CancellationToken token);
 
 // What AddOutboxQueue() or AddOutboxBatchQueue() was given.
 internal sealed class QueueDefinition(

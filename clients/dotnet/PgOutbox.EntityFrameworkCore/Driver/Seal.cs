@@ -20,7 +20,7 @@ internal sealed class Seal
     // A process that only produces events gets no listeners.
     private static readonly Lazy<ActivityListener> Listening = new(Listen);
 
-    private readonly QueueSession session;
+    private readonly QueueConnection connection;
     private readonly MessageTransaction transaction;
     private readonly DbTransaction dbTransaction;
     private readonly DbContextId lease;
@@ -32,24 +32,25 @@ internal sealed class Seal
     private volatile bool isClosed;
     private volatile bool isReleased;
 
-    public Seal(QueueDefinition queue, QueueSession session, MessageTransaction transaction, Action warnOfEventOutside)
+    public Seal(
+        QueueDefinition queue, QueueConnection connection, MessageTransaction transaction, Action warnOfEventOutside)
     {
         _ = Listening.Value;
-        this.session = session;
+        this.connection = connection;
         this.transaction = transaction;
         this.warnOfEventOutside = warnOfEventOutside;
         dbTransaction = transaction.Current.GetDbTransaction();
-        lease = session.Db.ContextId;
-        HandlerTransaction.ReplaceCurrent(session.Db, this);
-        secondContexts = new SecondContexts(queue, session);
+        lease = connection.Db.ContextId;
+        HandlerTransaction.ReplaceCurrent(connection.Db, this);
+        secondContexts = new SecondContexts(queue, connection);
         secondContexts.WatchAliases();
-        session.Connection.StateChange += RefuseReopening;
+        connection.DbConnection.StateChange += RefuseReopening;
     }
 
     public bool IsRightAfterCommit => hasSentNothingSinceCommit && !isClosed;
 
     // A pooled context gets a new id with each user, and keeps its connection.
-    private bool HasNextUser => session.Db.ContextId != lease;
+    private bool HasNextUser => connection.Db.ContextId != lease;
 
     public static InvalidOperationException Ended() => new(
         "The message's transaction has ended, or its connection was lost. A handler must not commit or roll back: " +
@@ -70,9 +71,9 @@ internal sealed class Seal
     }
 
     // The producer calls this when it saves events.
-    public static void NoteEventsOn(DbConnection connection)
+    public static void NoteEventsOn(DbConnection used)
     {
-        if (Current.Value is { isClosed: false } seal && seal.session.Connection != connection)
+        if (Current.Value is { isClosed: false } seal && seal.connection.DbConnection != used)
         {
             seal.warnOfEventOutside();
         }
@@ -85,11 +86,11 @@ internal sealed class Seal
         try
         {
             await handler();
-            if (isClosed || session.Db.Database.CurrentTransaction is not HandlerTransaction)
+            if (isClosed || connection.Db.Database.CurrentTransaction is not HandlerTransaction)
             {
                 throw Ended();
             }
-            await session.Db.SaveChangesAsync(token);
+            await connection.Db.SaveChangesAsync(token);
             secondContexts.RefuseLostChanges();
         }
         finally
@@ -159,14 +160,14 @@ internal sealed class Seal
         {
             // This commit is of a context that the handler has joined to the transaction by itself.
             case TransactionEventData commit when commit.EventId == RelationalEventId.TransactionCommitting:
-                if (!HasNextUser && commit.Context?.Database.GetDbConnection() == session.Connection)
+                if (!HasNextUser && commit.Context?.Database.GetDbConnection() == connection.DbConnection)
                 {
                     throw new InvalidOperationException(
                         "A handler must not commit. The message's transaction is committed when the handler returns.");
                 }
                 break;
             case CommandEventData command when command.EventId == RelationalEventId.CommandExecuting:
-                lastCommand = command.Connection == session.Connection ? command.Command : lastCommand;
+                lastCommand = command.Connection == connection.DbConnection ? command.Command : lastCommand;
                 secondContexts.BeforeCommand(command);
                 break;
             case ContextInitializedEventData created when !isReleased:
@@ -201,7 +202,7 @@ internal sealed class Seal
     }
 
     // EF Core and Dapper open a lost connection again. What they wrote then would commit without the message.
-    private void RefuseReopening(object? connection, StateChangeEventArgs change)
+    private void RefuseReopening(object? sender, StateChangeEventArgs change)
     {
         if (change.CurrentState != ConnectionState.Open)
         {
@@ -211,7 +212,7 @@ internal sealed class Seal
         {
             throw Ended();
         }
-        session.Connection.StateChange -= RefuseReopening;
+        connection.DbConnection.StateChange -= RefuseReopening;
     }
 
     private sealed class Observer<T>(Action<T> next) : IObserver<T>

@@ -6,7 +6,7 @@ namespace PgOutbox;
 
 // Refuses the writes of the further instances of the context that a handler's scope makes. Their changes would commit
 // alone, or never. They may read, and the contexts of a factory or of another scope are left alone.
-internal sealed class SecondContexts(QueueDefinition queue, QueueSession session)
+internal sealed class SecondContexts(QueueDefinition queue, QueueConnection connection)
 {
     private readonly ConcurrentQueue<DbContext> known = new();
     private volatile bool hasRefused;
@@ -16,8 +16,8 @@ internal sealed class SecondContexts(QueueDefinition queue, QueueSession session
         foreach (var alias in queue.Registrations.Aliases)
         {
             // Contexts of other types can share an alias such as DbContext.
-            if (session.Services.GetService(alias) is DbContext other
-                && other != session.Db && queue.ContextType.IsInstanceOfType(other))
+            if (connection.Services.GetService(alias) is DbContext other
+                && other != connection.Db && queue.ContextType.IsInstanceOfType(other))
             {
                 Watch(other);
             }
@@ -27,7 +27,8 @@ internal sealed class SecondContexts(QueueDefinition queue, QueueSession session
     // Call this when a context is first used.
     public void Notice(DbContext other, DbContextOptions options)
     {
-        if (other.GetType() == session.Db.GetType() && queue.Registrations.IsTransientOf(session.Services, options))
+        if (other.GetType() == connection.Db.GetType()
+            && queue.Registrations.IsTransientOf(connection.Services, options))
         {
             Watch(other);
         }
@@ -78,7 +79,7 @@ internal sealed class SecondContexts(QueueDefinition queue, QueueSession session
     // The application may have given the context the message's connection.
     private void RefuseWriteOutside(DbContext other)
     {
-        if (other.Database.GetDbConnection() != session.Connection)
+        if (other.Database.GetDbConnection() != connection.DbConnection)
         {
             hasRefused = true;
             throw Outside();

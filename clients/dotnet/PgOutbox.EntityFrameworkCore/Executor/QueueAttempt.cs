@@ -7,7 +7,8 @@ namespace PgOutbox;
 
 // One attempt at a message or a batch: take(), the handler and its save, in one transaction of a new context.
 // The attempt ends with its transaction, whether or not the handler's code stops.
-internal sealed class QueueAttempt(QueueDefinition queue, LoopConnection loop, QueueLog log, QueueMessage[] messages)
+internal sealed class QueueAttempt(
+    QueueDefinition queue, ControlConnection control, QueueLog log, QueueMessage[] messages)
 {
     private static readonly TimeSpan WatchInterval = TimeSpan.FromSeconds(2);
     private static readonly TimeSpan Grace = TimeSpan.FromSeconds(1);
@@ -32,45 +33,47 @@ internal sealed class QueueAttempt(QueueDefinition queue, LoopConnection loop, Q
         IServiceScopeFactory scopes, CancellationToken beginning, CancellationToken aborting)
     {
         beginning.ThrowIfCancellationRequested();
-        var session = await QueueSession.OpenAsync(queue, scopes, queue.HasBatches ? null : messages[0], beginning);
-        var transaction = new MessageTransaction(queue, session, loop);
+        var connection =
+            await QueueConnection.OpenAsync(queue, scopes, queue.HasBatches ? null : messages[0], beginning);
+        var transaction = new MessageTransaction(queue, connection, control);
         // This is never disposed, because a handler may keep its token. It has no timer.
         var handling = new CancellationTokenSource();
         try
         {
-            await new SingleAttempt(session.Db).ExecuteAsync(
-                () => TakeAndHandleAsync(session, transaction, handling.Token, aborting));
+            await new SingleAttempt(connection.Db).ExecuteAsync(
+                () => TakeAndHandleAsync(connection, transaction, handling.Token, aborting));
         }
         catch
         {
-            await AbortAsync(session, transaction, handling);
+            await AbortAsync(connection, transaction, handling);
             throw;
         }
-        await ReleaseAsync(session, transaction);
+        await ReleaseAsync(connection, transaction);
         return HasBegun;
     }
 
     private static async Task Quietly(Task task) => await task.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
 
     private async Task TakeAndHandleAsync(
-        QueueSession session, MessageTransaction transaction, CancellationToken handling, CancellationToken aborting)
+        QueueConnection connection, MessageTransaction transaction,
+        CancellationToken handling, CancellationToken aborting)
     {
         var take = transaction.TakeAsync(messages);
         work = take;
-        if (!await take.WaitAsync(QueueSession.Deadline, aborting))
+        if (!await take.WaitAsync(QueueConnection.Deadline, aborting))
         {
             await transaction.TryRollBackAsync();
             return;
         }
-        seal = new Seal(queue, session, transaction, log.EventOutside);
+        seal = new Seal(queue, connection, transaction, log.EventOutside);
         // A handler may block its thread before its first await.
         work = Task.Run(HandleAsync, CancellationToken.None);
-        await WatchAsync(transaction, session.Services.GetService<TimeProvider>() ?? TimeProvider.System, aborting);
+        await WatchAsync(transaction, connection.Services.GetService<TimeProvider>() ?? TimeProvider.System, aborting);
         await work;
 
         async Task HandleAsync()
         {
-            await seal.RunAsync(() => queue.Handle(session, messages, handling), handling);
+            await seal.RunAsync(() => queue.Handle(connection, messages, handling), handling);
             await transaction.CommitAsync(handling);
         }
     }
@@ -118,7 +121,7 @@ internal sealed class QueueAttempt(QueueDefinition queue, LoopConnection loop, Q
     }
 
     private async Task AbortAsync(
-        QueueSession session, MessageTransaction transaction, CancellationTokenSource handling)
+        QueueConnection connection, MessageTransaction transaction, CancellationTokenSource handling)
     {
         seal?.Close();
         // No other user of the pool may get a session on which a handler's code could still be working.
@@ -132,18 +135,18 @@ internal sealed class QueueAttempt(QueueDefinition queue, LoopConnection loop, Q
         {
             if (!isIdle)
             {
-                await CloseUnderWorkAsync(session, transaction);
+                await CloseUnderWorkAsync(connection, transaction);
             }
-            await ReleaseAsync(session, transaction);
+            await ReleaseAsync(connection, transaction);
         }));
         if (isIdle)
         {
-            await Quietly(release.WaitAsync(QueueSession.Deadline));
+            await Quietly(release.WaitAsync(QueueConnection.Deadline));
         }
     }
 
     // Frees the pool's connection at once, and returns when the work has ended, which may be never.
-    private async Task CloseUnderWorkAsync(QueueSession session, MessageTransaction transaction)
+    private async Task CloseUnderWorkAsync(QueueConnection connection, MessageTransaction transaction)
     {
         // A connection is not thread-safe. Whoever reads from it learns of the session's end, and closes it.
         if (transaction.IsBusy)
@@ -156,13 +159,13 @@ internal sealed class QueueAttempt(QueueDefinition queue, LoopConnection loop, Q
             await Task.Delay(Grace);
         }
         await transaction.TryRollBackAsync();
-        await Quietly(session.Connection.CloseAsync());
+        await Quietly(connection.DbConnection.CloseAsync());
         await Quietly(work);
     }
 
-    private async Task ReleaseAsync(QueueSession session, MessageTransaction transaction)
+    private async Task ReleaseAsync(QueueConnection connection, MessageTransaction transaction)
     {
-        await using (session)
+        await using (connection)
         {
             seal?.Release();
             await transaction.ForgetAsync();

@@ -4,7 +4,7 @@ using Npgsql;
 
 namespace PgOutbox;
 
-// One connection outside the pool, which rings the alarms of its queues when they get messages. It ends with that
+// One connection outside the pool, which wakes the pollers of its queues when they get messages. It ends with that
 // connection, and nobody waits for it at a stop.
 #pragma warning disable CA1001 // The source has no timer, and a late Add() may still cancel it.
 internal sealed class Listener
@@ -13,7 +13,7 @@ internal sealed class Listener
     private static readonly TimeSpan RenewInterval = TimeSpan.FromSeconds(10);
 
     private readonly NpgsqlConnection connection;
-    private readonly ConcurrentDictionary<string, Alarm> alarms = new();
+    private readonly ConcurrentDictionary<string, Poller> pollers = new();
     private readonly HashSet<string> forbidden = [];
     private CancellationTokenSource added = new();
 
@@ -21,26 +21,26 @@ internal sealed class Listener
     public Listener(NpgsqlConnection connection, CancellationToken stopping)
     {
         this.connection = connection;
-        connection.Notification += (_, notification) => Ring(notification.Channel);
+        connection.Notification += (_, notification) => Wake(notification.Channel);
         Ended = Task.Run(() => RunAsync(stopping), CancellationToken.None);
     }
 
     // Fails if the connection could not be opened, and succeeds if it was lost later.
     public Task Ended { get; }
 
-    public void Add(string queue, Alarm alarm)
+    public void Add(string queue, Poller poller)
     {
-        alarms[queue] = alarm;
+        pollers[queue] = poller;
         Volatile.Read(ref added).Cancel();
     }
 
-    private void Ring(string channel)
+    private void Wake(string channel)
     {
-        foreach (var (_, alarm) in alarms)
+        foreach (var (_, poller) in pollers)
         {
-            if (alarm.Channel == channel)
+            if (poller.Channel == channel)
             {
-                alarm.Ring();
+                poller.Wake();
             }
         }
     }
@@ -61,9 +61,9 @@ internal sealed class Listener
         {
             Interlocked.Exchange(ref added, new());
             using var interrupted = CancellationTokenSource.CreateLinkedTokenSource(stopping, added.Token);
-            foreach (var (queue, alarm) in alarms)
+            foreach (var (queue, poller) in pollers)
             {
-                alarm.Channel = forbidden.Contains(queue) ? null : await RenewAsync(queue);
+                poller.Channel = forbidden.Contains(queue) ? null : await RenewAsync(queue);
             }
             await ReadNotificationsAsync(interrupted.Token);
         }
@@ -74,7 +74,7 @@ internal sealed class Listener
     {
         await using var command = new NpgsqlCommand("SELECT outbox.listen($1, $2)", connection)
         {
-            CommandTimeout = QueueSession.CommandSeconds,
+            CommandTimeout = QueueConnection.CommandSeconds,
             Parameters = { new() { Value = queue }, new() { Value = (long)connection.ProcessID } },
         };
         try

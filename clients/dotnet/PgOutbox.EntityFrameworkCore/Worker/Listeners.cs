@@ -19,17 +19,17 @@ internal sealed class Listeners(IServiceScopeFactory scopes)
 
     // Returns after "stopping". Whenever it cannot listen, the worker polls, and reports a lost database by itself.
     public async Task KeepListeningAsync(
-        QueueDefinition queue, LoopConnection loop, Alarm alarm, QueueLog log, CancellationToken stopping)
+        QueueDefinition queue, ControlConnection control, Poller poller, QueueLog log, CancellationToken stopping)
     {
         while (!stopping.IsCancellationRequested)
         {
             var pause = PauseAfterRefusal;
             try
             {
-                if (await NewConnectionAsync(queue, loop, stopping) is { } connection)
+                if (await NewConnectionAsync(queue, control, stopping) is { } connection)
                 {
                     var listener = ListenerFor(connection, stopping);
-                    listener.Add(queue.Name, alarm);
+                    listener.Add(queue.Name, poller);
                     await listener.Ended;
                     pause = PauseAfterLoss;
                 }
@@ -38,7 +38,7 @@ internal sealed class Listeners(IServiceScopeFactory scopes)
             {
                 log.CannotListen(error);
             }
-            alarm.Channel = null;
+            poller.Channel = null;
             await Task.Delay(pause, stopping).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
         }
     }
@@ -62,9 +62,9 @@ internal sealed class Listeners(IServiceScopeFactory scopes)
 
     // Returns a connection that is not open yet, or null if the queue should only poll.
     private async Task<NpgsqlConnection?> NewConnectionAsync(
-        QueueDefinition queue, LoopConnection loop, CancellationToken stopping)
+        QueueDefinition queue, ControlConnection control, CancellationToken stopping)
     {
-        if (await loop.QueryAsync(SurveySql, [], stopping) is not [[true, int pid, bool hasConnectionLimit]])
+        if (await control.QueryAsync(SurveySql, [], stopping) is not [[true, int pid, bool hasConnectionLimit]])
         {
             return null;
         }
@@ -74,7 +74,7 @@ internal sealed class Listeners(IServiceScopeFactory scopes)
             return await CloneAsync(chosen(scope.ServiceProvider), stopping);
         }
         // A pooler invents the pid. Under a limit, the listener could take a connection that the pool counts on.
-        return loop.Latest is NpgsqlConnection own && own.ProcessID == pid && !hasConnectionLimit
+        return control.Latest is NpgsqlConnection own && own.ProcessID == pid && !hasConnectionLimit
             ? await CloneAsync(own, stopping)
             : null;
     }

@@ -5,7 +5,7 @@ using Npgsql;
 namespace PgOutbox;
 
 // Receives the messages of a queue, and gives them back.
-internal sealed class QueueReceiver(QueueDefinition queue, LoopConnection connection, QueueLog log, bool isTest = false)
+internal sealed class QueueReceiver(QueueDefinition queue, ControlConnection control, QueueLog log, bool isTest = false)
 {
     // A received message must be taken within this time. After a crash, it waits as long.
     public static readonly TimeSpan Lease = TimeSpan.FromSeconds(10);
@@ -39,20 +39,20 @@ internal sealed class QueueReceiver(QueueDefinition queue, LoopConnection connec
 
     private bool canReceiveMany;
 
-    public LoopConnection Connection => connection;
+    public ControlConnection Control => control;
 
-    // Returns at most one delivery for each place.
-    public async Task<List<Delivery>> ReceiveAsync(int places, CancellationToken token)
+    // Returns at most one batch for each slot.
+    public async Task<List<Batch>> ReceiveAsync(int slots, CancellationToken token)
     {
         try
         {
             if (queue.BatchSize is not { } size)
             {
-                var messages = await ReceiveAsync(ReceiveSql, Math.Min(places, LargestBatch), token);
-                return messages.ConvertAll(message => new Delivery([message]));
+                var messages = await ReceiveAsync(ReceiveSql, Math.Min(slots, LargestBatch), token);
+                return messages.ConvertAll(message => new Batch([message]));
             }
             await RequireBatchesAsync(token);
-            return await ReceiveAsync(ReceiveManySql, size, token) is [_, ..] batch ? [new([.. batch])] : [];
+            return await ReceiveAsync(ReceiveManySql, size, token) is [_, ..] many ? [new([.. many])] : [];
         }
         catch (PostgresException error) when (Remedy(error) is { } remedy)
         {
@@ -62,12 +62,12 @@ internal sealed class QueueReceiver(QueueDefinition queue, LoopConnection connec
     }
 
     // Records the failure, if there is one, and does what it asks for.
-    public async Task GiveBackAsync(Returns returns)
+    public async Task GiveBackAsync(GiveBack giveBack)
     {
-        var (messages, failure) = (returns.All, returns.Failure);
+        var (messages, failure) = (giveBack.All, giveBack.Failure);
         var ids = Array.ConvertAll(messages, message => message.Id);
         var attempts = Array.ConvertAll(messages, message => message.Attempt);
-        var parks = failure is { Parks: true } && await connection.QueryAsync(CanParkSql, []) is [[true]];
+        var parks = failure is { Parks: true } && await control.QueryAsync(CanParkSql, []) is [[true]];
         try
         {
             await RecordAsync(failure?.Text);
@@ -81,9 +81,9 @@ internal sealed class QueueReceiver(QueueDefinition queue, LoopConnection connec
             log.CannotPark(messages[0]);
         }
 
-        Task RecordAsync(string? text) => connection.QueryAsync(
+        Task RecordAsync(string? text) => control.QueryAsync(
             parks ? $"{GiveBackSql}; {ParkSql}" : GiveBackSql,
-            [queue.Name, ids, attempts, returns.Failed.Length, text, returns.Wait]);
+            [queue.Name, ids, attempts, giveBack.Failed.Length, text, giveBack.Wait]);
     }
 
     // A value that is no string keeps its JSON, so that no header can stop the queue.
@@ -98,14 +98,14 @@ internal sealed class QueueReceiver(QueueDefinition queue, LoopConnection connec
     private async Task<List<QueueMessage>> ReceiveAsync(string sql, int count, CancellationToken token)
     {
         var statements = isTest ? $"{TestingSql}; {sql}" : sql;
-        var rows = await connection.QueryAsync(statements, [queue.Name, count, Lease], token);
+        var rows = await control.QueryAsync(statements, [queue.Name, count, Lease], token);
         return rows.ConvertAll(ToMessage);
     }
 
     // It asks first, because a call of a missing function would fill the server's log.
     private async Task RequireBatchesAsync(CancellationToken token)
     {
-        canReceiveMany = canReceiveMany || await connection.QueryAsync(CanReceiveManySql, [], token) is [[true]];
+        canReceiveMany = canReceiveMany || await control.QueryAsync(CanReceiveManySql, [], token) is [[true]];
         if (!canReceiveMany)
         {
             throw new InvalidOperationException(

@@ -8,9 +8,9 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
 {
     private static readonly TimeSpan LongestPause = TimeSpan.FromMilliseconds(10);
 
-    private readonly Alarm alarm = new(queue.Options.PollInterval);
+    private readonly Poller poller = new(queue.Options.PollInterval);
     private readonly RepeatedError receiveError = new();
-    private volatile QueueDispatcher? dispatcher;
+    private volatile Slot? slot;
     private volatile bool isReceiving;
     private int running;
 
@@ -18,72 +18,72 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
 
     public HealthCheckResult Health =>
         !isReceiving ? HealthCheckResult.Unhealthy(receiveError.Recent?.Message ?? "The worker is not running.")
-        : dispatcher?.RecentBeginError is { } error
+        : slot?.RecentBeginError is { } error
             ? HealthCheckResult.Degraded($"A handler could not begin: {error.Message}")
         : HealthCheckResult.Healthy();
 
     // Returns after "stopping", when the running handlers have ended. "aborting" gives up on them.
     public async Task RunAsync(CancellationToken stopping, CancellationToken aborting)
     {
-        await using var loop = new LoopConnection(queue, scopes);
-        var receiver = new QueueReceiver(queue, loop, log);
-        dispatcher = new QueueDispatcher(queue, scopes, receiver, log, alarm);
+        await using var control = new ControlConnection(queue, scopes);
+        var receiver = new QueueReceiver(queue, control, log);
+        slot = new Slot(queue, scopes, receiver, log, poller);
         Task? listening = null;
-        while (await FreePlacesAsync(least: 1) is var places && !stopping.IsCancellationRequested)
+        while (await FreeSlotsAsync(least: 1) is var slots && !stopping.IsCancellationRequested)
         {
-            if (await ReceiveAsync(receiver, places, stopping) is not { } deliveries)
+            if (await ReceiveAsync(receiver, slots, stopping) is not { } batches)
             {
                 continue;
             }
             List<Task> handlers = [];
-            foreach (var delivery in deliveries)
+            foreach (var batch in batches)
             {
                 Interlocked.Increment(ref running);
-                handlers.Add(Task.Run(() => HandleAsync(delivery, stopping, aborting), CancellationToken.None));
+                handlers.Add(Task.Run(() => HandleAsync(batch, stopping, aborting), CancellationToken.None));
             }
             if (queue.Options.Listen)
             {
                 // By now the queue is known to exist.
-                listening ??= listeners.KeepListeningAsync(queue, loop, alarm, log, stopping);
+                listening ??= listeners.KeepListeningAsync(queue, control, poller, log, stopping);
             }
-            if (deliveries.Count == 0)
+            if (batches.Count == 0)
             {
-                await alarm.SleepAsync(stopping);
+                await poller.SleepAsync(stopping);
             }
             // A batch and a retry come alone, however many messages are due.
-            else if (!queue.HasBatches && deliveries[0].Messages[0].Attempt == 1)
+            else if (!queue.HasBatches && batches[0].Messages[0].Attempt == 1)
             {
-                await PauseAsync(handlers, hasBacklog: deliveries.Count == places);
+                await PauseAsync(handlers, hasBacklog: batches.Count == slots);
             }
         }
         isReceiving = false;
-        await FreePlacesAsync(least: queue.Options.Concurrency);
+        await FreeSlotsAsync(least: queue.Options.Concurrency);
     }
 
-    // Waits for free places, and returns their number. It resets the alarm.
-    private async ValueTask<int> FreePlacesAsync(int least)
+    // Waits for free slots, and returns their number. It resets the poller.
+    private async ValueTask<int> FreeSlotsAsync(int least)
     {
         while (true)
         {
-            alarm.Reset();
+            poller.Reset();
             var free = queue.Options.Concurrency - Volatile.Read(ref running);
             if (free >= least)
             {
                 return free;
             }
-            await alarm.Rung;
+            await poller.Woken;
         }
     }
 
     // A call of receive() costs about as much as a message. So the next one waits a moment until it is worth that:
-    // with a backlog until half of the places are free, and otherwise until something has happened.
-    // The end of the last call's handlers ends the pause too, because slow ones may hold most places.
+    // with a backlog until half of the slots are free, and otherwise until something has happened.
+    // The end of the last call's handlers ends the pause too, because slow ones may hold most slots.
     private async Task PauseAsync(List<Task> handlers, bool hasBacklog)
     {
         Task over = Task.WhenAny(Task.Delay(LongestPause), Task.WhenAll(handlers));
-        while (await Task.WhenAny(alarm.Rung, over) != over && hasBacklog)
+        while (await Task.WhenAny(poller.Woken, over) != over && hasBacklog)
         {
-            alarm.Reset();
+            poller.Reset();
             if (Volatile.Read(ref running) <= queue.Options.Concurrency / 2)
             {
                 return;
@@ -92,18 +92,18 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
     }
 
     // After a failure, it pauses and returns null. Even a missing queue may be only a migration that is late.
-    private async Task<List<Delivery>?> ReceiveAsync(QueueReceiver receiver, int places, CancellationToken stopping)
+    private async Task<List<Batch>?> ReceiveAsync(QueueReceiver receiver, int slots, CancellationToken stopping)
     {
         try
         {
-            var deliveries = await receiver.ReceiveAsync(places, stopping);
+            var batches = await receiver.ReceiveAsync(slots, stopping);
             if (!isReceiving)
             {
                 log.Receiving(queue.Options.Concurrency);
                 receiveError.Forget();
                 isReceiving = true;
             }
-            return deliveries;
+            return batches;
         }
         catch (Exception) when (stopping.IsCancellationRequested)
         {
@@ -116,25 +116,25 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
                 log.CannotReceive(error);
             }
             isReceiving = false;
-            await Task.Delay(QueueDispatcher.PauseAfterTrouble, stopping)
+            await Task.Delay(Slot.PauseAfterTrouble, stopping)
                 .ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
             return null;
         }
     }
 
-    private async Task HandleAsync(Delivery delivery, CancellationToken stopping, CancellationToken aborting)
+    private async Task HandleAsync(Batch batch, CancellationToken stopping, CancellationToken aborting)
     {
-        alarm.NoteActivity();
+        poller.NoteActivity();
         try
         {
-            await dispatcher!.HandleAsync(delivery, stopping, aborting);
+            await slot!.HandleAsync(batch, stopping, aborting);
         }
         finally
         {
             // The next message of the aggregate may be due now.
             Interlocked.Decrement(ref running);
-            alarm.NoteActivity();
-            alarm.Ring();
+            poller.NoteActivity();
+            poller.Wake();
         }
     }
 }

@@ -4,7 +4,7 @@ namespace PgOutbox;
 
 // Tells a worker when to look for messages. No notification tells of a lapsed lease or of another process's retry, so
 // the worker always polls: less often, the longer it is idle.
-internal sealed class Alarm(TimeSpan? pollInterval)
+internal sealed class Poller(TimeSpan? pollInterval)
 {
     private static readonly (double Least, double Most) PollMsWhileListening = (100, 2000);
     private static readonly (double Least, double Most) PollMsOtherwise = (5, 100);
@@ -12,7 +12,7 @@ internal sealed class Alarm(TimeSpan? pollInterval)
     private readonly long createdAt = Stopwatch.GetTimestamp();
     private readonly Lock gate = new();
     private readonly SortedSet<TimeSpan> retries = [];
-    private TaskCompletionSource rung = new(TaskCreationOptions.RunContinuationsAsynchronously);
+    private TaskCompletionSource woken = new(TaskCreationOptions.RunContinuationsAsynchronously);
     private TimeSpan activeAt;
     private volatile string? channel;
 
@@ -25,13 +25,13 @@ internal sealed class Alarm(TimeSpan? pollInterval)
             if (channel != value)
             {
                 channel = value;
-                Ring();
+                Wake();
             }
         }
     }
 
-    // Ends with the first ring since Reset().
-    public Task Rung => rung.Task;
+    // Ends with the first Wake() since Reset().
+    public Task Woken => woken.Task;
 
     private TimeSpan Now => Stopwatch.GetElapsedTime(createdAt);
 
@@ -40,9 +40,9 @@ internal sealed class Alarm(TimeSpan? pollInterval)
     {
         lock (gate)
         {
-            if (rung.Task.IsCompleted)
+            if (woken.Task.IsCompleted)
             {
-                rung = new(TaskCreationOptions.RunContinuationsAsynchronously);
+                woken = new(TaskCreationOptions.RunContinuationsAsynchronously);
             }
             while (retries.Count > 0 && retries.Min <= Now)
             {
@@ -51,21 +51,21 @@ internal sealed class Alarm(TimeSpan? pollInterval)
         }
     }
 
-    public void Ring()
+    public void Wake()
     {
         lock (gate)
         {
-            rung.TrySetResult();
+            woken.TrySetResult();
         }
     }
 
-    // Rings now too, so that a sleeping worker shortens its sleep.
-    public void RingAfter(TimeSpan wait)
+    // Wakes now too, so that a sleeping worker shortens its sleep.
+    public void WakeAfter(TimeSpan wait)
     {
         lock (gate)
         {
             retries.Add(Now + wait);
-            rung.TrySetResult();
+            woken.TrySetResult();
         }
     }
 
@@ -79,7 +79,7 @@ internal sealed class Alarm(TimeSpan? pollInterval)
     }
 
     public async Task SleepAsync(CancellationToken stopping) =>
-        await Rung.WaitAsync(NextSleep(), stopping).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+        await Woken.WaitAsync(NextSleep(), stopping).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
 
     private TimeSpan NextSleep()
     {

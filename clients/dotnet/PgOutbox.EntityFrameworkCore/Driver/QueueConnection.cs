@@ -14,7 +14,7 @@ internal sealed class ScopedMessage
 }
 
 // A scope of the application's services, and its context with an open connection.
-internal sealed class QueueSession(AsyncServiceScope scope, DbContext db) : IAsyncDisposable
+internal sealed class QueueConnection(AsyncServiceScope scope, DbContext db) : IAsyncDisposable
 {
     // Npgsql cancels a statement of ours after CommandSeconds, and then breaks a silent connection and clears its pool.
     // The cancellation needs a new connection, which can hang too. So nobody waits beyond the Deadline.
@@ -25,9 +25,9 @@ internal sealed class QueueSession(AsyncServiceScope scope, DbContext db) : IAsy
 
     public DbContext Db => db;
 
-    public DbConnection Connection { get; } = db.Database.GetDbConnection();
+    public DbConnection DbConnection { get; } = db.Database.GetDbConnection();
 
-    public static async Task<QueueSession> OpenAsync(
+    public static async Task<QueueConnection> OpenAsync(
         QueueDefinition queue, IServiceScopeFactory scopes, QueueMessage? message, CancellationToken token)
     {
         var scope = scopes.CreateAsyncScope();
@@ -40,7 +40,7 @@ internal sealed class QueueSession(AsyncServiceScope scope, DbContext db) : IAsy
             var db = (DbContext)scope.ServiceProvider.GetRequiredService(queue.ContextType);
             // OpenConnectionAsync() would retry by itself, and log each failure of an outage as an error.
             await db.GetService<IRelationalConnection>().OpenAsync(token, errorsExpected: true);
-            return new QueueSession(scope, db);
+            return new QueueConnection(scope, db);
         }
         catch
         {
@@ -53,7 +53,7 @@ internal sealed class QueueSession(AsyncServiceScope scope, DbContext db) : IAsy
     // It bypasses EF Core, which would log each poll.
     public async Task<List<object[]>> QueryAsync(string sql, params object?[] values)
     {
-        await using var command = Connection.CreateCommand();
+        await using var command = DbConnection.CreateCommand();
         command.CommandText = sql;
         command.CommandTimeout = CommandSeconds;
         foreach (var (index, value) in values.Index())

@@ -2,8 +2,8 @@ using System.Diagnostics;
 
 namespace PgOutbox;
 
-// The received messages that one place works on: a single one, or a batch, which is halved when it fails.
-internal sealed class Delivery(QueueMessage[] messages)
+// The received messages that one slot works on: a single one, or a batch, which is halved when it fails.
+internal sealed class Batch(QueueMessage[] messages)
 {
     private readonly long receivedAt = Stopwatch.GetTimestamp();
 

@@ -2,7 +2,7 @@ namespace PgOutbox;
 
 // The messages that go back in one statement. Otherwise a follower's lease could look lapsed after its predecessor's
 // retry. The attempts of the untried ones don't count.
-internal sealed record Returns(QueueMessage[] Untried, TimeSpan? Wait = null)
+internal sealed record GiveBack(QueueMessage[] Untried, TimeSpan? Wait = null)
 {
     public QueueMessage[] Failed { get; init; } = [];
 

@@ -3,10 +3,10 @@ using Microsoft.Extensions.DependencyInjection;
 
 namespace PgOutbox;
 
-// Makes the attempts at a delivery, and decides what becomes of its messages after a failure.
-// Without an alarm it serves a test: it logs no failure, but throws the first one.
-internal sealed class QueueDispatcher(
-    QueueDefinition queue, IServiceScopeFactory scopes, QueueReceiver receiver, QueueLog log, Alarm? alarm)
+// Makes the attempts at a batch, and decides what becomes of its messages after a failure.
+// Without a poller it serves a test: it logs no failure, but throws the first one.
+internal sealed class Slot(
+    QueueDefinition queue, IServiceScopeFactory scopes, QueueReceiver receiver, QueueLog log, Poller? poller)
 {
     public static readonly TimeSpan PauseAfterTrouble = TimeSpan.FromSeconds(1);
 
@@ -16,55 +16,55 @@ internal sealed class QueueDispatcher(
 
     public Exception? RecentBeginError => beginError.Recent;
 
-    private bool IsTest => alarm is null;
+    private bool IsTest => poller is null;
 
     // After "stopping", no further attempt begins. "aborting" gives up on the running one.
-    public async Task HandleAsync(Delivery delivery, CancellationToken stopping, CancellationToken aborting)
+    public async Task HandleAsync(Batch batch, CancellationToken stopping, CancellationToken aborting)
     {
-        while (delivery.Next() is { } part)
+        while (batch.Next() is { } part)
         {
             // The parts that wait for this one would lose an attempt when their lease ends.
-            if (delivery.Age > QueueReceiver.Lease / 2)
+            if (batch.Age > QueueReceiver.Lease / 2)
             {
-                await GiveBackAsync(new(delivery.RemoveAll()), stopping);
+                await GiveBackAsync(new(batch.RemoveAll()), stopping);
             }
-            await AttemptAsync(delivery, part, stopping, aborting);
+            await AttemptAsync(batch, part, stopping, aborting);
         }
-        if (delivery.HalvedBy is { } error && delivery.Handled == delivery.Messages.Length
+        if (batch.HalvedBy is { } error && batch.Handled == batch.Messages.Length
             && batchError.IsWorthLogging(error))
         {
-            log.FailedOnlyTogether(delivery.Messages, error);
+            log.FailedOnlyTogether(batch.Messages, error);
         }
     }
 
     private async Task AttemptAsync(
-        Delivery delivery, QueueMessage[] part, CancellationToken stopping, CancellationToken aborting)
+        Batch batch, QueueMessage[] part, CancellationToken stopping, CancellationToken aborting)
     {
         using var telemetry = new QueueTelemetry(queue, part);
         // A message that waits for a connection must be given back before its lease ends, or it loses an attempt.
         using var beginning = CancellationTokenSource.CreateLinkedTokenSource(stopping);
         beginning.CancelAfter(IsTest ? Timeout.InfiniteTimeSpan : QueueReceiver.Lease / 2);
-        var attempt = new QueueAttempt(queue, receiver.Connection, log, part);
+        var attempt = new QueueAttempt(queue, receiver.Control, log, part);
         try
         {
             if (await attempt.RunAsync(scopes, beginning.Token, aborting))
             {
-                delivery.Handled += part.Length;
+                batch.Handled += part.Length;
                 telemetry.Record(part.Length, failure: null);
                 log.Ended(part, wasThere: true);
             }
             else
             {
-                await GiveBackAsync(AfterRefusal(delivery, part), stopping);
+                await GiveBackAsync(AfterRefusal(batch, part), stopping);
             }
         }
         catch (Exception error)
         {
-            var returns = attempt.HasBegun && !attempt.IsStopped
-                ? AfterFailure(delivery, part, new Failure(error), attempt.HasHung, telemetry)
-                : AfterNoTry(delivery, part, error, isStop: attempt.IsStopped || stopping.IsCancellationRequested);
-            await GiveBackAsync(returns, stopping);
-            if (IsTest && returns is not null)
+            var giveBack = attempt.HasBegun && !attempt.IsStopped
+                ? AfterFailure(batch, part, new Failure(error), attempt.HasHung, telemetry)
+                : AfterNoTry(batch, part, error, isStop: attempt.IsStopped || stopping.IsCancellationRequested);
+            await GiveBackAsync(giveBack, stopping);
+            if (IsTest && giveBack is not null)
             {
                 throw;
             }
@@ -72,28 +72,28 @@ internal sealed class QueueDispatcher(
     }
 
     // The queue has not let the part be taken. This and the following methods return what must be given back.
-    private Returns? AfterRefusal(Delivery delivery, QueueMessage[] part)
+    private GiveBack? AfterRefusal(Batch batch, QueueMessage[] part)
     {
         if (part.Length > 1)
         {
-            delivery.Halve(part);
+            batch.Halve(part);
             return null;
         }
         log.Ended(part, wasThere: false);
         // A message of a batch may still be there, behind one that another handler has got.
-        return queue.HasBatches ? new([.. part, .. delivery.RemoveFollowers(part)]) : null;
+        return queue.HasBatches ? new([.. part, .. batch.RemoveFollowers(part)]) : null;
     }
 
-    private Returns? AfterFailure(
-        Delivery delivery, QueueMessage[] part, Failure failure, bool hasHung, QueueTelemetry telemetry)
+    private GiveBack? AfterFailure(
+        Batch batch, QueueMessage[] part, Failure failure, bool hasHung, QueueTelemetry telemetry)
     {
         // The halves would repeat a hang, or call a service that has asked for a pause.
         if (part.Length > 1 && !hasHung && failure.RetryAfter is null)
         {
             telemetry.Record(messages: 0, failure);
             log.Halved(part, failure);
-            delivery.HalvedBy ??= failure.Error;
-            delivery.Halve(part);
+            batch.HalvedBy ??= failure.Error;
+            batch.Halve(part);
             return null;
         }
         telemetry.Record(part.Length, failure);
@@ -101,13 +101,13 @@ internal sealed class QueueDispatcher(
         {
             log.Failed(part, failure);
         }
-        var untried = IsTest || failure.RetryAfter is not null ? delivery.RemoveAll() : delivery.RemoveFollowers(part);
+        var untried = IsTest || failure.RetryAfter is not null ? batch.RemoveAll() : batch.RemoveFollowers(part);
         return new(untried, failure.RetryAfter) { Failed = part, Failure = failure };
     }
 
-    private Returns AfterNoTry(Delivery delivery, QueueMessage[] part, Exception error, bool isStop)
+    private GiveBack AfterNoTry(Batch batch, QueueMessage[] part, Exception error, bool isStop)
     {
-        QueueMessage[] untried = [.. part, .. delivery.RemoveAll()];
+        QueueMessage[] untried = [.. part, .. batch.RemoveAll()];
         if (isStop || IsTest)
         {
             return new(untried);
@@ -123,12 +123,12 @@ internal sealed class QueueDispatcher(
     }
 
     // Returns after two tries, because the first may only find that the kept connection is dead. Further tries hold no
-    // place. They end with the length of a lease, by when the messages have returned by themselves.
-    private async Task GiveBackAsync(Returns? returns, CancellationToken stopping)
+    // slot. They end with the length of a lease, by when the messages have returned by themselves.
+    private async Task GiveBackAsync(GiveBack? giveBack, CancellationToken stopping)
     {
-        if (returns is not { All: [var first, ..] }
-            || await TryGiveBackAsync(returns) is null
-            || await TryGiveBackAsync(returns) is not { } error)
+        if (giveBack is not { All: [var first, ..] }
+            || await TryGiveBackAsync(giveBack) is null
+            || await TryGiveBackAsync(giveBack) is not { } error)
         {
             return;
         }
@@ -145,18 +145,18 @@ internal sealed class QueueDispatcher(
             {
                 await Task.Delay(PauseAfterTrouble, stopping).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
             }
-            while (await TryGiveBackAsync(returns) is not null
+            while (await TryGiveBackAsync(giveBack) is not null
                 && clock.Elapsed < QueueReceiver.Lease
                 && !stopping.IsCancellationRequested);
         }
     }
 
-    private async Task<Exception?> TryGiveBackAsync(Returns returns)
+    private async Task<Exception?> TryGiveBackAsync(GiveBack giveBack)
     {
         try
         {
-            await receiver.GiveBackAsync(returns);
-            alarm?.RingAfter(returns.DueAfter);
+            await receiver.GiveBackAsync(giveBack);
+            poller?.WakeAfter(giveBack.DueAfter);
             return null;
         }
         catch (Exception error)
