@@ -23,17 +23,17 @@ internal sealed class QueueTelemetry : IDisposable
     private readonly TagList tags;
 
     // Sets Activity.Current.
-    public QueueTelemetry(QueueDefinition queue, QueueMessage[] messages)
+    public QueueTelemetry(string queue, bool hasBatches, QueueMessage[] messages)
     {
         tags = new()
         {
             { "messaging.system", "outbox" },
             { "messaging.operation.name", "process" },
             { "messaging.operation.type", "process" },
-            { "messaging.destination.name", queue.Name },
+            { "messaging.destination.name", queue },
         };
-        var name = $"process {queue.Name}";
-        activity = queue.HasBatches ? StartLinked(name, messages) : StartContinued(name, messages[0]);
+        var name = $"process {queue}";
+        activity = hasBatches ? StartLinked(name, messages) : StartContinued(name, messages[0]);
     }
 
     // This parent is not sampled, so OpenTelemetry records no span of Npgsql below it.

@@ -40,7 +40,7 @@ internal sealed class Slot(
     private async Task AttemptAsync(
         Batch batch, QueueMessage[] part, CancellationToken stopping, CancellationToken aborting)
     {
-        using var telemetry = new QueueTelemetry(queue, part);
+        using var telemetry = new QueueTelemetry(queue.Name, queue.HasBatches, part);
         // A message that waits for a connection must be given back before its lease ends, or it loses an attempt.
         using var beginning = CancellationTokenSource.CreateLinkedTokenSource(stopping);
         beginning.CancelAfter(IsTest ? Timeout.InfiniteTimeSpan : QueueReceiver.Lease / 2);
