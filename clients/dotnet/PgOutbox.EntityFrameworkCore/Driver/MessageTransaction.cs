@@ -10,40 +10,6 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueConnection 
 {
     private const string NotThereToTake = "OBQ01";
 
-    // A COMMIT has to run the query of this cursor, which fails. The cursor holds a snapshot until it is closed.
-    private const string DeclareSealSql = """
-        DECLARE outbox_seal CURSOR WITH HOLD FOR SELECT current_setting('a handler of outbox must not commit')
-        """;
-
-    // The advisory lock marks the session, also behind a pooler and if the answer to this statement is lost.
-    private const string BeforeTakeSql = """
-        SELECT pg_backend_pid(), pg_current_xact_id()::text, pg_try_advisory_xact_lock(@p3, @p4)::text,
-               set_config('lock_timeout', '1s', true)
-        """;
-
-    private const string AfterTakeSql = """
-        set_config('lock_timeout', earlier_timeout, true) FROM current_setting('lock_timeout') AS earlier_timeout
-        """;
-
-    private const string TakeSql = $"{BeforeTakeSql}, outbox.take(@p1, @p2)::text, {AfterTakeSql}";
-    private const string TakeManySql = $"{BeforeTakeSql}, outbox.take_many(@p1, @p2)::text, {AfterTakeSql}";
-
-    // This fails if the handler has caught an SQL error. The commit would roll back without an exception.
-    private const string CheckSql = "SELECT pg_current_xact_id_if_assigned()::text";
-
-    // This can replace that check, because the cursor does not outlive its transaction.
-    private const string CloseSealSql = "CLOSE outbox_seal";
-
-    // This has no row if the session is gone.
-    private const string StatusSql = "SELECT pg_xact_status(@p2::xid8) FROM pg_stat_get_activity(@p1)";
-
-    // Only the role that has logged in is sure to have the right to end its sessions.
-    private const string TerminateSql = """
-        SET LOCAL ROLE NONE;
-        SELECT pg_terminate_backend(pid, 1000) FROM pg_locks
-        WHERE locktype = 'advisory' AND classid = @p1::oid AND objid = @p2::oid AND objsubid = 2 AND granted
-        """;
-
     private readonly (int High, int Low) mark = (Random.Shared.Next(), Random.Shared.Next());
     private IDbContextTransaction? transaction;
     private (int Pid, string Id) onServer;
@@ -87,8 +53,8 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueConnection 
         transaction = await connection.Db.Database.BeginTransactionAsync();
         try
         {
-            var take = queue.HasBatches ? TakeManySql : TakeSql;
-            var sql = queue.Options.RefuseSqlCommit ? $"{DeclareSealSql}; {take}" : take;
+            var take = queue.HasBatches ? Sql.TakeMany : Sql.Take;
+            var sql = queue.Options.RefuseSqlCommit ? $"{Sql.DeclareSeal}; {take}" : take;
             object ids = queue.HasBatches ? Array.ConvertAll(messages, message => message.Id) : messages[0].Id;
             var rows = await connection.QueryAsync(sql, queue.Name, ids, mark.High, mark.Low);
             onServer = ((int)rows[0][0], (string)rows[0][1]);
@@ -104,9 +70,9 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueConnection 
     {
         if (queue.Options.RefuseSqlCommit)
         {
-            await connection.QueryAsync(CloseSealSql);
+            await connection.QueryAsync(Sql.CloseSeal);
         }
-        else if (!onServer.Id.Equals((await connection.QueryAsync(CheckSql))[0][0]))
+        else if (!onServer.Id.Equals((await connection.QueryAsync(Sql.CheckTransaction))[0][0]))
         {
             throw Seal.Ended();
         }
@@ -129,7 +95,7 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueConnection 
             }
             if (transaction is not null && Seal.IsOpen(transaction.GetDbTransaction()))
             {
-                await EndAsync(() => connection.QueryAsync("ROLLBACK")).WaitAsync(QueueConnection.Deadline);
+                await EndAsync(() => connection.QueryAsync(Sql.RollBack)).WaitAsync(QueueConnection.Deadline);
             }
             return true;
         }
@@ -140,7 +106,7 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueConnection 
     }
 
     // Ends the session if it still has the transaction. Closing the socket would not end a running statement.
-    public Task TerminateAsync() => control.QueryAsync(TerminateSql, [mark.High, mark.Low]);
+    public Task TerminateAsync() => control.QueryAsync(Sql.Terminate, [mark.High, mark.Low]);
 
     public ValueTask ForgetAsync() => transaction?.DisposeAsync() ?? default;
 
@@ -162,7 +128,7 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueConnection 
     {
         try
         {
-            return await control.QueryAsync(StatusSql, [onServer.Pid, onServer.Id]);
+            return await control.QueryAsync(Sql.TransactionStatus, [onServer.Pid, onServer.Id]);
         }
         catch (Exception)
         {

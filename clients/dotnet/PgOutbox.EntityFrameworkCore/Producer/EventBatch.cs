@@ -8,12 +8,6 @@ namespace PgOutbox;
 // The events of one save: those of the tracked entities, and the one that SaveChangesWithEvent() offers.
 internal sealed class EventBatch
 {
-    // The payload goes as text, because jsonb would move "$type" and "$id", and refuse "\u0000".
-    public const string EnqueueSql = """
-        SELECT outbox.enqueue_text(unnest(@aggregate_types), unnest(@aggregate_ids), unnest(@event_types),
-            unnest(@payloads), unnest(@headers)::jsonb, event_id => unnest(@event_ids))
-        """;
-
     private readonly DbContext db;
     private readonly RaisedEvent? offered;
     private readonly List<EntityEntry> raisers;
@@ -49,7 +43,7 @@ internal sealed class EventBatch
 
     public void Forget() => raisers.ForEach(entry => RaisedEvents.Forget(entry.Entity));
 
-    // Returns the parameters of EnqueueSql. Call it after the rows are written, when generated keys are known.
+    // Returns the parameters of Sql.Enqueue. Call it after the rows are written, when generated keys are known.
     public object[] Parameters()
     {
         // Every save locks aggregates in the same order, so that two saves cannot deadlock over them.

@@ -10,11 +10,6 @@ namespace PgOutbox;
 // With async: false, every task is complete on return.
 internal sealed class EventWriter(DatabaseFacade database, EventBatch batch, bool async)
 {
-    // These are SQL, because EF Core has no savepoints in a TransactionScope.
-    private const string SavepointSql = "SAVEPOINT outbox_save; SELECT pg_current_xact_id()::text";
-    private const string EnqueueAndReleaseSql = EventBatch.EnqueueSql + "; RELEASE outbox_save";
-    private const string UndoSql = "ROLLBACK TO outbox_save; RELEASE outbox_save";
-
     public static bool HasTransaction(DatabaseFacade database) =>
         database.CurrentTransaction is not null
         || database.GetEnlistedTransaction() is not null
@@ -41,12 +36,12 @@ internal sealed class EventWriter(DatabaseFacade database, EventBatch batch, boo
     private async Task<int> WriteInSavepoint(Func<Task<int>> writeRows, CancellationToken token)
     {
         // A cancellation of this statement would abort the caller's transaction.
-        var savepoint = database.SqlQueryRaw<string>(SavepointSql);
+        var savepoint = database.SqlQueryRaw<string>(Sql.Savepoint);
         var transactions = async ? await savepoint.ToListAsync(CancellationToken.None) : savepoint.ToList();
         try
         {
             var count = await writeRows();
-            await Enqueue(EnqueueAndReleaseSql, token);
+            await Enqueue(Sql.EnqueueAndRelease, token);
             SaveChecks.MarkSavedIn(batch, transactions.Single());
             return count;
         }
@@ -61,7 +56,9 @@ internal sealed class EventWriter(DatabaseFacade database, EventBatch batch, boo
     {
         try
         {
-            _ = async ? await database.ExecuteSqlRawAsync(UndoSql) : database.ExecuteSqlRaw(UndoSql);
+            _ = async
+                ? await database.ExecuteSqlRawAsync(Sql.RollBackToSavepoint)
+                : database.ExecuteSqlRaw(Sql.RollBackToSavepoint);
         }
         catch (Exception error) when (error is NpgsqlException or InvalidOperationException or TransactionException)
         {
@@ -78,7 +75,7 @@ internal sealed class EventWriter(DatabaseFacade database, EventBatch batch, boo
             await InTransaction(async transaction =>
             {
                 count = await writeRows();
-                await Enqueue(EventBatch.EnqueueSql, token);
+                await Enqueue(Sql.Enqueue, token);
                 isCommitting = true;
                 await Commit(transaction, token);
             }, token);
@@ -99,7 +96,7 @@ internal sealed class EventWriter(DatabaseFacade database, EventBatch batch, boo
     {
         try
         {
-            await InTransaction(_ => Enqueue(EventBatch.EnqueueSql, token), token);
+            await InTransaction(_ => Enqueue(Sql.Enqueue, token), token);
             return false;
         }
         catch (PostgresException error) when (error.SqlState == PostgresErrorCodes.UniqueViolation)

@@ -50,7 +50,7 @@ internal static class SaveChecks
         {
             return;
         }
-        var query = db.Database.SqlQuery<string?>($"SELECT pg_xact_status(unnest({transactions})::xid8)");
+        var query = db.Database.SqlQueryRaw<string?>(Sql.OutcomesOfSaves, [transactions]);
         var outcomes = async ? await query.ToListAsync(token) : query.ToList();
         if (outcomes.Contains("aborted"))
         {

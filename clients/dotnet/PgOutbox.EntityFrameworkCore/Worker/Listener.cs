@@ -72,7 +72,7 @@ internal sealed class Listener
     // Returns the queue's channel, or null if its worker must poll. A refusal must not cost the other queues theirs.
     private async Task<string?> RenewAsync(string queue)
     {
-        await using var command = new NpgsqlCommand("SELECT outbox.listen($1, $2)", connection)
+        await using var command = new NpgsqlCommand(Sql.Listen, connection)
         {
             CommandTimeout = QueueConnection.CommandSeconds,
             Parameters = { new() { Value = queue }, new() { Value = (long)connection.ProcessID } },

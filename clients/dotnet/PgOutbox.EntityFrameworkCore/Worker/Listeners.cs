@@ -9,12 +9,6 @@ internal sealed class Listeners(IServiceScopeFactory scopes)
     private static readonly TimeSpan PauseAfterLoss = TimeSpan.FromSeconds(1);
     private static readonly TimeSpan PauseAfterRefusal = TimeSpan.FromSeconds(10);
 
-    private const string SurveySql = """
-        SELECT to_regprocedure('outbox.listen(text, bigint)') IS NOT NULL, pg_backend_pid(),
-               r.rolconnlimit >= 0 OR d.datconnlimit >= 0
-        FROM pg_roles r, pg_database d WHERE r.rolname = session_user AND d.datname = current_database()
-        """;
-
     private readonly Dictionary<(string? Host, int Port, string? Database, string? User), Listener> listeners = [];
 
     // Returns after "stopping". Whenever it cannot listen, the worker polls, and reports a lost database by itself.
@@ -64,7 +58,7 @@ internal sealed class Listeners(IServiceScopeFactory scopes)
     private async Task<NpgsqlConnection?> NewConnectionAsync(
         QueueDefinition queue, ControlConnection control, CancellationToken stopping)
     {
-        if (await control.QueryAsync(SurveySql, [], stopping) is not [[true, int pid, bool hasConnectionLimit]])
+        if (await control.QueryAsync(Sql.CanListen, [], stopping) is not [[true, int pid, bool hasConnectionLimit]])
         {
             return null;
         }

@@ -12,29 +12,6 @@ internal sealed class QueueReceiver(QueueDefinition queue, ControlConnection con
 
     public const int LargestBatch = 1000;
 
-    private const string SelectSql = """
-        SELECT event_id, coalesce(event_type, ''), coalesce(aggregate_type, ''), coalesce(aggregate_id, ''),
-               aggregate_version, coalesce(subject, ''), coalesce(headers::text, '{}'), coalesce(data, ''), attempt
-        """;
-
-    private const string ReceiveSql = $"{SelectSql} FROM outbox.receive(@p1, @p2, @p3)";
-    private const string ReceiveManySql = $"{SelectSql} FROM outbox.receive_many(@p1, @p2, @p3)";
-
-    private const string CanReceiveManySql =
-        "SELECT to_regprocedure('outbox.receive_many(text, integer, interval)') IS NOT NULL";
-
-    // Without this, a copy of a template database gives out no messages until it is armed.
-    private const string TestingSql = "SET LOCAL outbox.queue_testing = on";
-
-    // The first @p4 messages have failed.
-    private const string GiveBackSql = """
-        SELECT outbox.give_back(@p1, id, attempt, CASE WHEN n <= @p4 THEN @p5::text END, @p6::interval)
-        FROM unnest(@p2, @p3) WITH ORDINALITY AS given (id, attempt, n)
-        """;
-
-    private const string ParkSql = "SELECT outbox.park_message(@p1, (@p2)[1])";
-    private const string CanParkSql = "SELECT to_regprocedure('outbox.park_message(text, uuid)') IS NOT NULL";
-
     private static readonly JsonDocumentOptions AnyDepth = new() { MaxDepth = int.MaxValue };
 
     private bool canReceiveMany;
@@ -48,11 +25,11 @@ internal sealed class QueueReceiver(QueueDefinition queue, ControlConnection con
         {
             if (queue.BatchSize is not { } size)
             {
-                var messages = await ReceiveAsync(ReceiveSql, Math.Min(slots, LargestBatch), token);
+                var messages = await ReceiveAsync(Sql.Receive, Math.Min(slots, LargestBatch), token);
                 return messages.ConvertAll(message => new Batch([message]));
             }
             await RequireBatchesAsync(token);
-            return await ReceiveAsync(ReceiveManySql, size, token) is [_, ..] many ? [new([.. many])] : [];
+            return await ReceiveAsync(Sql.ReceiveMany, size, token) is [_, ..] many ? [new([.. many])] : [];
         }
         catch (PostgresException error) when (Remedy(error) is { } remedy)
         {
@@ -67,7 +44,7 @@ internal sealed class QueueReceiver(QueueDefinition queue, ControlConnection con
         var (messages, failure) = (giveBack.All, giveBack.Failure);
         var ids = Array.ConvertAll(messages, message => message.Id);
         var attempts = Array.ConvertAll(messages, message => message.Attempt);
-        var parks = failure is { Parks: true } && await control.QueryAsync(CanParkSql, []) is [[true]];
+        var parks = failure is { Parks: true } && await control.QueryAsync(Sql.CanPark, []) is [[true]];
         try
         {
             await RecordAsync(failure?.Text);
@@ -82,7 +59,7 @@ internal sealed class QueueReceiver(QueueDefinition queue, ControlConnection con
         }
 
         Task RecordAsync(string? text) => control.QueryAsync(
-            parks ? $"{GiveBackSql}; {ParkSql}" : GiveBackSql,
+            parks ? Sql.GiveBackAndPark : Sql.GiveBackAll,
             [queue.Name, ids, attempts, giveBack.Failed.Length, text, giveBack.Wait]);
     }
 
@@ -97,7 +74,7 @@ internal sealed class QueueReceiver(QueueDefinition queue, ControlConnection con
 
     private async Task<List<QueueMessage>> ReceiveAsync(string sql, int count, CancellationToken token)
     {
-        var statements = isTest ? $"{TestingSql}; {sql}" : sql;
+        var statements = isTest ? $"{Sql.Testing}; {sql}" : sql;
         var rows = await control.QueryAsync(statements, [queue.Name, count, Lease], token);
         return rows.ConvertAll(ToMessage);
     }
@@ -105,7 +82,7 @@ internal sealed class QueueReceiver(QueueDefinition queue, ControlConnection con
     // It asks first, because a call of a missing function would fill the server's log.
     private async Task RequireBatchesAsync(CancellationToken token)
     {
-        canReceiveMany = canReceiveMany || await control.QueryAsync(CanReceiveManySql, [], token) is [[true]];
+        canReceiveMany = canReceiveMany || await control.QueryAsync(Sql.CanReceiveMany, [], token) is [[true]];
         if (!canReceiveMany)
         {
             throw new InvalidOperationException(
