@@ -3,9 +3,9 @@
 import enum
 import json
 from dataclasses import dataclass, field
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from typing import Any, Literal, NewType, TypedDict
+from typing import Annotated, Any, Literal, NewType, NotRequired, Required, TypedDict
 from uuid import UUID, uuid4
 
 import pydantic
@@ -59,6 +59,36 @@ class Model(pydantic.BaseModel):
     count: int
 
 
+@dataclass
+class Placed:
+    total: int
+
+
+@dataclass
+class Paid:
+    total: int
+    method: str
+
+
+class PlacedDict(TypedDict):
+    total: int
+
+
+class PaidDict(PlacedDict):
+    method: str
+
+
+class PlacedModel(pydantic.BaseModel):
+    total: int
+
+
+class PaidModel(PlacedModel):
+    way: str = pydantic.Field(alias="method")
+
+
+PLACED, PAID = '{"total": 1}', '{"total": 1, "method": "card"}'
+
+
 def received(kind, payload_json, headers="{}", body_hex=None):
     return Message(str(uuid4()), "placed", "order", "1", None, "", 1, headers, payload_json, body_hex).to_event(kind)
 
@@ -101,6 +131,87 @@ def test_a_missing_field_fails():
         received(Line, '{"sku": "a"}')
 
 
+@pytest.mark.parametrize("paid", [Paid, PaidDict, PaidModel])
+@pytest.mark.parametrize("placed", [Placed, PlacedDict, PlacedModel])
+def test_a_union_gives_the_fullest_match(placed, paid):
+    for union in placed | paid, paid | placed, placed | paid | None:
+        assert received(union, PAID).payload == received(paid, PAID).payload
+        assert received(union, PLACED).payload == received(placed, PLACED).payload
+
+
+def test_nested_fields_count_towards_the_fullest_match():
+    assert received(list[Placed] | list[Paid], f"[{PAID}]").payload == [Paid(1, "card")]
+
+
+@pytest.mark.parametrize("placed", [Placed, PlacedModel])
+def test_a_dict_in_a_union_keeps_its_place(placed):
+    assert received(placed | dict[str, Any], PAID).payload == placed(total=1)
+    assert received(placed | dict[str, Any], '{"other": 1}').payload == {"other": 1}
+    assert received(dict[str, Any] | placed, PLACED).payload == {"total": 1}
+
+
+def test_pydantic_obeys_the_discriminator_of_a_union():
+    class Refunded(PlacedModel):
+        pass
+
+    members = Annotated[PlacedModel, pydantic.Tag("placed")] | Annotated[Refunded, pydantic.Tag("refunded")]
+    either = Annotated[members, pydantic.Discriminator(lambda value: "refunded" if value["total"] < 0 else "placed")]
+
+    @dataclass
+    class Entries:
+        entries: list[either]
+
+    assert type(received(either, '{"total": -1}').payload) is Refunded
+    entries = received(Entries, '{"entries": [{"total": -1}, {"total": 1}]}').payload.entries
+    assert [type(entry) for entry in entries] == [Refunded, PlacedModel]
+
+
+def test_the_metadata_of_another_type_changes_nothing():
+    kind = dict[Annotated[int, "a day"], Annotated[float, "a share"] | Annotated[int, "a count"]]
+    assert repr(received(kind, '{"7": 1}').payload) == "{7: 1}"
+
+
+def test_a_postponed_annotation_says_whether_a_key_is_required():
+    class Note(TypedDict):
+        text: "NotRequired[str]"
+        author: "Annotated[NotRequired[str], 'a name']"
+
+    class Remark(TypedDict, total=False):
+        text: "Required[str]"
+
+    assert received(Note, "{}").payload == {}
+    assert received(Note, '{"text": "a", "author": "b"}').payload == {"text": "a", "author": "b"}
+    with pytest.raises(TypeError, match=r"payload\.text is missing"):
+        received(Remark, "{}")
+
+
+def test_an_error_says_that_a_type_is_not_supported():
+    with pytest.raises(TypeError, match="timedelta, which only a pydantic model can read"):
+        received(list[timedelta], '["PT1S"]')
+
+
+@pytest.mark.parametrize("family", ["dataclass", "TypedDict", "model"])
+def test_a_payload_without_any_field_of_its_class_gets_one_warning(family, caplog):
+    @dataclass
+    class Defaults:
+        total: int = 0
+
+    class DefaultsDict(TypedDict, total=False):
+        total: int
+
+    class DefaultsModel(pydantic.BaseModel):
+        total: int = 0
+
+    kind = {"dataclass": Defaults, "TypedDict": DefaultsDict, "model": DefaultsModel}[family]
+    for text in "{}", '{"total": 0, "colour": "red"}':
+        received(kind, text)
+    assert caplog.messages == []
+    for _ in range(2):
+        assert received(kind, '{"Total": 5}').payload == kind()
+    (warning,) = caplog.messages
+    assert kind.__name__ in warning
+
+
 @pytest.mark.parametrize("payload", [{"x": float("nan")}, {"x": object()}])
 def test_what_json_cannot_hold_is_refused(payload):
     with pytest.raises((TypeError, ValueError)):
@@ -119,3 +230,8 @@ def test_a_structured_event_looks_like_a_binary_one():
     assert (event.payload, event.headers["ce-source"]) == ({"total": 1.5}, "my%20shop")
     assert received(bytes, json.dumps(envelope | {"data_base64": "AP8="})).payload == b"\x00\xff"
     assert received(Any, json.dumps(envelope), headers='{"ce-id": "1"}').payload == envelope
+
+
+def test_a_long_number_of_a_structured_event_keeps_its_digits_in_a_union():
+    text = f'{{"specversion": "1.0", "type": "placed", "data": {{"total": {TOTAL}}}}}'
+    assert received(dict[str, Decimal] | None, text).payload == {"total": TOTAL}

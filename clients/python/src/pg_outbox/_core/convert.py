@@ -3,16 +3,16 @@
 Unknown fields are ignored, so that a producer can add one. An error names the field, but never its value.
 """
 
-import dataclasses
 from collections import abc
 from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
-from functools import cache
-from types import NoneType, UnionType
-from typing import Any, Literal, Union, get_args, get_origin, get_type_hints, is_typeddict
+from types import NoneType
+from typing import Any, Literal, get_args, get_origin
 from uuid import UUID
+
+from .annotations import adapter_of, bare, fields_of, is_choice_of_models, is_record, is_union
 
 # For each scalar, the types of JSON that it is made from, and how.
 _SCALARS: dict[Any, tuple[tuple[type, ...], abc.Callable[[Any], Any]]] = {
@@ -28,39 +28,134 @@ _SCALARS: dict[Any, tuple[tuple[type, ...], abc.Callable[[Any], Any]]] = {
     NoneType: ((NoneType,), lambda _: None),
 }
 _COLLECTIONS: dict[Any, Any] = {list: list, abc.Sequence: list, tuple: tuple, set: set, frozenset: frozenset}
+_MAPPINGS = (dict, abc.Mapping)
 
 
-def convert(kind: Any, value: Any, path: str = "payload") -> Any:
+def convert(kind: Any, value: Any) -> Any:
     """The value must have been parsed with parse_float=Decimal, so that a Decimal keeps all its digits."""
-    origin, arguments = get_origin(kind) or kind, get_args(kind)
+    return _Conversion().convert(kind, value, "payload")
 
-    if origin in _SCALARS:
-        return _scalar(origin, value, path)
-    if kind in (Any, object):
-        return _with_floats(value)
-    if origin in (Union, UnionType):
-        return _one_of(arguments, value, path)
-    if origin is Literal and value in arguments:
-        return value
-    if origin in _COLLECTIONS and isinstance(value, list):
-        return _collection(origin, arguments, value, path)
-    if origin in (dict, abc.Mapping) and isinstance(value, dict):
-        return _mapping(arguments, value, path)
-    if (dataclasses.is_dataclass(kind) or is_typeddict(kind)) and isinstance(value, dict):
-        return _record(kind, value, path)
-    if hasattr(kind, "model_validate"):
-        return kind.model_validate(value)
-    if isinstance(kind, type) and issubclass(kind, Enum):
-        with suppress(ValueError):
-            return kind(_with_floats(value))
-    # A NewType has the first, and an alias of the statement "type" the second.
-    if meant := getattr(kind, "__supertype__", None) or getattr(kind, "__value__", None):
-        return convert(meant, value, path)
-    raise _mismatch(kind, path)
+
+def unreadable_parts(kind: Any, path: str = "payload", above: tuple[Any, ...] = ()) -> abc.Iterator[str]:
+    """Yields a sentence for each part of the annotation that convert() fails for, whatever its value is."""
+    kind = bare(kind)
+    if kind in above or kind is ... or get_origin(kind) is Literal or is_choice_of_models(kind):
+        return
+    if not _is_readable(kind):
+        yield str(_mismatch(kind, path))
+    elif is_record(kind):
+        kinds, _ = fields_of(kind)
+        for name, field in kinds.items():
+            yield from unreadable_parts(field, f"{path}.{name}", (*above, kind))
+    else:
+        for argument in get_args(kind):
+            yield from unreadable_parts(argument, path if is_union(kind) else f"{path}[]", (*above, kind))
+
+
+class _Conversion:
+    def __init__(self) -> None:
+        self.matches = 0
+        """The number of records and models that it has built, and of the fields that it has found for them."""
+
+    def convert(self, kind: Any, value: Any, path: str) -> Any:
+        kind = bare(kind)
+        origin, arguments = get_origin(kind) or kind, get_args(kind)
+
+        if origin in _SCALARS:
+            return _scalar(origin, value, path)
+        if kind in (Any, object):
+            return _with_floats(value)
+        if origin is Literal and value in arguments:
+            return value
+        if origin in _COLLECTIONS and isinstance(value, list):
+            return self._collection(origin, arguments, value, path)
+        if origin in _MAPPINGS and isinstance(value, dict):
+            return self._mapping(arguments, value, path)
+        if is_record(kind) and isinstance(value, dict):
+            return self._record(kind, value, path)
+        if is_choice_of_models(kind):
+            return self._counted(adapter_of(kind).validate_python(value))
+        if is_union(kind):
+            return self._one_of(arguments, value, path)
+        if hasattr(kind, "model_validate"):
+            return self._counted(kind.model_validate(value))
+        if _is_enum(kind):
+            with suppress(ValueError):
+                return kind(_with_floats(value))
+        raise _mismatch(kind, path)
+
+    def _one_of(self, kinds: tuple[Any, ...], value: Any, path: str) -> Any:
+        """The first kind that fits wins. If it has records, a later kind wins that finds more of the fields.
+
+        The value's own type comes first, so that an int stays one in "float | int".
+        """
+        fits: list[tuple[int, Any]] = []
+        errors = []
+        for kind in sorted(kinds, key=lambda kind: bare(kind) is not type(value)):
+            trial = _Conversion()
+            try:
+                result = trial.convert(kind, value, path)
+            except (TypeError, ValueError) as error:
+                errors.append(str(error))
+                continue
+            if not fits and not trial.matches:
+                return result
+            fits.append((trial.matches, result))
+        if not fits:
+            raise TypeError(", and ".join(errors))
+        matches, result = max(fits, key=lambda fit: fit[0])
+        self.matches += matches
+        return result
+
+    def _collection(self, origin: Any, arguments: tuple[Any, ...], items: list[Any], path: str) -> Any:
+        if origin is tuple and arguments and arguments[-1] is not ...:
+            kinds = arguments
+        else:
+            kinds = (arguments[0] if arguments else Any,) * len(items)
+        if len(kinds) != len(items):
+            raise TypeError(f"{path} must have {len(kinds)} items")
+        pairs = zip(kinds, items, strict=True)
+        return _COLLECTIONS[origin](self.convert(kind, item, f"{path}[]") for kind, item in pairs)
+
+    def _mapping(self, arguments: tuple[Any, ...], items: dict[str, Any], path: str) -> dict[Any, Any]:
+        key_kind, item_kind = map(bare, arguments or (Any, Any))
+
+        def key_of(text: str) -> Any:
+            # json.dumps() writes a key that is an int as a string.
+            is_number = key_kind is int and text.removeprefix("-").isdecimal()
+            return self.convert(key_kind, int(text) if is_number else text, f"a key of {path}")
+
+        return {key_of(key): self.convert(item_kind, item, f"{path}[]") for key, item in items.items()}
+
+    def _record(self, kind: Any, items: dict[str, Any], path: str) -> Any:
+        kinds, required = fields_of(kind)
+        if missing := required - items.keys():
+            raise TypeError(f"{path}.{min(missing)} is missing")
+        fields = {name: self.convert(kinds[name], items[name], f"{path}.{name}") for name in kinds if name in items}
+        self.matches += 1 + len(fields)
+        return kind(**fields)
+
+    def _counted(self, model: Any) -> Any:
+        self.matches += 1 + len(getattr(model, "model_fields_set", ()))
+        return model
+
+
+def _is_enum(kind: Any) -> bool:
+    return isinstance(kind, type) and issubclass(kind, Enum)
+
+
+def _is_readable(kind: Any) -> bool:
+    """It looks only at the outermost type."""
+    if (get_origin(kind) or kind) in (*_SCALARS, *_COLLECTIONS, *_MAPPINGS, Any, object, Literal):
+        return True
+    return is_union(kind) or is_record(kind) or _is_enum(kind) or hasattr(kind, "model_validate")
 
 
 def _mismatch(kind: Any, path: str) -> TypeError:
-    return TypeError(f"{path} is not a valid {kind.__name__ if isinstance(kind, type) else kind}")
+    name = kind.__name__ if isinstance(kind, type) else kind
+    if _is_readable(kind):
+        return TypeError(f"{path} is not a valid {name}")
+    return TypeError(f"{path} has the type {name}, which only a pydantic model can read")
 
 
 def _scalar(kind: Any, value: Any, path: str) -> Any:
@@ -78,53 +173,3 @@ def _with_floats(value: Any) -> Any:
     if isinstance(value, dict):
         return {key: _with_floats(item) for key, item in value.items()}
     return float(value) if isinstance(value, Decimal) else value
-
-
-def _one_of(kinds: tuple[Any, ...], value: Any, path: str) -> Any:
-    """The value's own type comes first, so that an int stays one in "float | int"."""
-    errors = []
-    for kind in sorted(kinds, key=lambda kind: kind is not type(value)):
-        try:
-            return convert(kind, value, path)
-        except (TypeError, ValueError) as error:
-            errors.append(str(error))
-    raise TypeError(", and ".join(errors))
-
-
-def _collection(origin: Any, arguments: tuple[Any, ...], items: list[Any], path: str) -> Any:
-    if origin is tuple and arguments and arguments[-1] is not ...:
-        kinds = arguments
-    else:
-        kinds = (arguments[0] if arguments else Any,) * len(items)
-    if len(kinds) != len(items):
-        raise TypeError(f"{path} must have {len(kinds)} items")
-    return _COLLECTIONS[origin](convert(kind, item, f"{path}[]") for kind, item in zip(kinds, items, strict=True))
-
-
-def _mapping(arguments: tuple[Any, ...], items: dict[str, Any], path: str) -> dict[Any, Any]:
-    key_kind, item_kind = arguments or (Any, Any)
-
-    def key_of(text: str) -> Any:
-        # json.dumps() writes a key that is an int as a string.
-        is_number = key_kind is int and text.removeprefix("-").isdecimal()
-        return convert(key_kind, int(text) if is_number else text, f"a key of {path}")
-
-    return {key_of(key): convert(item_kind, item, f"{path}[]") for key, item in items.items()}
-
-
-@cache
-def _fields_of(kind: Any) -> tuple[dict[str, Any], frozenset[str]]:
-    """Returns the types of the fields, and the names of those that a payload must have."""
-    hints = get_type_hints(kind)
-    if is_typeddict(kind):
-        return hints, kind.__required_keys__
-    fields = [field for field in dataclasses.fields(kind) if field.init]
-    required = [field.name for field in fields if field.default is field.default_factory is dataclasses.MISSING]
-    return {field.name: hints[field.name] for field in fields}, frozenset(required)
-
-
-def _record(kind: Any, items: dict[str, Any], path: str) -> Any:
-    kinds, required = _fields_of(kind)
-    if missing := required - items.keys():
-        raise TypeError(f"{path}.{min(missing)} is missing")
-    return kind(**{name: convert(kinds[name], items[name], f"{path}.{name}") for name in kinds if name in items})

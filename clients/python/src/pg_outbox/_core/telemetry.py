@@ -1,5 +1,6 @@
-"""Traces, metrics and Sentry. Each is used only if the application has imported it."""
+"""The logger, traces, metrics and Sentry. OpenTelemetry and Sentry are used only if the application imports them."""
 
+import logging
 import re
 import sys
 import time
@@ -10,6 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from .message import Message
+
+logger = logging.getLogger("pg_outbox")
 
 _SCOPE = "pg-outbox-client"
 _TRACE_HEADERS = ("traceparent", "tracestate")

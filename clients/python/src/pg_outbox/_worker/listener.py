@@ -5,11 +5,11 @@ from collections.abc import Awaitable, Callable
 from typing import NoReturn
 
 from .._core import sql
+from .._core.telemetry import logger
 from .._driver.connection import DEADLINE, Connection, Connections
 from .._driver.control import Control
 from .._driver.driver import Driver
 from .._driver.transaction import Transaction
-from .._executor.log import logger
 
 # The server ends the session of a listener that has not called for 30 seconds.
 _RENEW_AFTER = 10.0
