@@ -1,7 +1,7 @@
 """Events and queues for psycopg 3. A handler gets the event and a connection."""
 
 from collections.abc import Awaitable, Callable
-from typing import Any, NoReturn, Unpack
+from typing import Any, Unpack
 from uuid import UUID
 
 from psycopg import AsyncConnection, Connection
@@ -59,16 +59,17 @@ class _SealedConnection(SealedConnection):
     __slots__ = ()
 
     def commit(self) -> None:
-        self._attempt.check()
+        self._attempt.skip_commit()
 
-    def rollback(self) -> NoReturn:
-        self._attempt.refuse(_ROLLBACK)
+    def rollback(self) -> None:
+        if not self._attempt.has_just_committed:
+            self._attempt.refuse(_ROLLBACK)
 
     def __enter__(self) -> "_SealedConnection":
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind:
+        if kind and not self._attempt.has_just_committed:
             self._attempt.doom(_ROLLBACK)
 
 
@@ -76,16 +77,17 @@ class _SealedAsyncConnection(SealedConnection):
     __slots__ = ()
 
     async def commit(self) -> None:
-        self._attempt.check()
+        self._attempt.skip_commit()
 
-    async def rollback(self) -> NoReturn:
-        self._attempt.refuse(_ROLLBACK)
+    async def rollback(self) -> None:
+        if not self._attempt.has_just_committed:
+            self._attempt.refuse(_ROLLBACK)
 
     async def __aenter__(self) -> "_SealedAsyncConnection":
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind:
+        if kind and not self._attempt.has_just_committed:
             self._attempt.doom(_ROLLBACK)
 
 

@@ -5,7 +5,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from sqlalchemy import Connection, Engine, event
+from sqlalchemy import Connection, Engine, TextClause, UpdateBase, event
 from sqlalchemy import Transaction as ConnectionTransaction
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session, SessionTransaction
@@ -122,6 +122,9 @@ class SqlalchemyTransaction(Transaction):
                 registry.set(before)
             elif registry:
                 registry.clear()
+
+    def is_lazy_write(self, value: object) -> bool:
+        return isinstance(value, UpdateBase) or (isinstance(value, TextClause) and is_write(value.text))
 
     def note_statement(self, statement: str) -> None:
         command, _, savepoint = statement.partition("SAVEPOINT ")

@@ -2,7 +2,6 @@
 
 import inspect
 from collections.abc import Callable
-from types import MethodType
 from typing import Any
 
 from .transaction import Guard
@@ -11,10 +10,16 @@ from .transaction import Guard
 _MAKERS = frozenset({"cursor", "execute", "prepare"})
 
 
+def _is_method(target: object, name: str) -> bool:
+    """It asks the class, because a method can be written in C, or be replaced by a test's spy."""
+    member = getattr(type(target), name, None)
+    return callable(member) and not isinstance(member, type)
+
+
 class SealedConnection:
     """Asks the attempt before each call. The connection goes on to serve other messages."""
 
-    __slots__ = ("_attempt", "_target")
+    __slots__ = ("__dict__", "_attempt", "_target")
     _attempt: Guard
     _target: Any
 
@@ -28,11 +33,18 @@ class SealedConnection:
         return type(self._target)
 
     def __setattr__(self, name: str, value: Any) -> None:
+        if _is_method(self._target, name):
+            # A test's spy stays on this object, so it ends with the attempt.
+            object.__setattr__(self, name, value)
+        else:
+            self._change_setting(name, value)
+
+    def _change_setting(self, name: str, value: Any) -> None:
         raise AttributeError(f"{name} would outlast the handler: set it in the queue's connect(), or on a cursor")
 
     def __getattr__(self, name: str) -> Any:
         value = getattr(self._target, name)
-        if not isinstance(value, MethodType):
+        if not _is_method(self._target, name):
             return value
         return self._guard_async(name, value) if inspect.iscoroutinefunction(value) else self._guard(name, value)
 
@@ -61,7 +73,7 @@ class SealedCursor(SealedConnection):
 
     __slots__ = ()
 
-    def __setattr__(self, name: str, value: Any) -> None:
+    def _change_setting(self, name: str, value: Any) -> None:
         setattr(self._target, name, value)
 
     def __enter__(self) -> Any:

@@ -1,0 +1,66 @@
+"""A handler that returns its work, instead of doing it, must not consume its event."""
+
+from contextlib import ExitStack, closing
+
+import pytest
+from django_models import Effect as DjangoEffect
+from sqlalchemy import create_engine, delete, insert, select, text
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+from sqlalchemy.orm import sessionmaker
+from sqlalchemy_models import Effect
+
+from pg_outbox import django
+from pg_outbox.sqlalchemy import AsyncQueue, Queue
+
+
+@pytest.fixture
+def unawaited():
+    """Returns its argument, and closes it after the test. Otherwise Python would warn during another test."""
+    with ExitStack() as stack:
+        yield lambda coroutine: stack.enter_context(closing(coroutine))
+
+
+def check(shop, queue, lazy, sound):
+    shop.put(*lazy, *sound)
+    shop.work(queue)
+    assert shop.effects() == sorted(sound)
+    assert {name: "never done" in error for name, error in shop.errors().items()} == dict.fromkeys(lazy, True)
+
+
+def test_a_statement_of_sqlalchemy(shop):
+    queue = Queue(shop.queue, sessionmaker(create_engine("postgresql+psycopg://")))
+    lazy = {
+        "insert": lambda session: insert(Effect).values(name="insert"),
+        "list": lambda session: [delete(Effect)],
+        "map": lambda session: map(session.add, [Effect(name="map")]),
+        "text": lambda session: text("INSERT INTO effects VALUES ('text')"),
+    }
+    sound = {
+        "result": lambda session: [session.execute(insert(Effect).values(name="result"))],
+        "select": lambda session: (session.add(Effect(name="select")), select(Effect), session.query(Effect)),
+    }
+    queue.on("placed")(lambda event, session: (lazy | sound)[event.aggregate_id](session))
+    check(shop, queue, lazy, sound)
+
+
+def test_a_list_of_calls_that_nobody_has_awaited(shop, unawaited):
+    queue = AsyncQueue(shop.queue, async_sessionmaker(create_async_engine("postgresql+psycopg://")))
+
+    @queue.on("placed")
+    async def handle(event, session):
+        call = session.execute(insert(Effect).values(name=event.aggregate_id))
+        if event.aggregate_id == "awaited":
+            await call
+        return [unawaited(call)]
+
+    check(shop, queue, ["forgotten"], ["awaited"])
+
+
+def test_the_calls_of_django(shop, django_db_blocker, unawaited):
+    """A QuerySet only reads, so no write is lost with it."""
+    queue, effects = django.Queue(shop.queue), DjangoEffect.objects
+    lazy = {"async": lambda: unawaited(effects.acreate()), "list": lambda: [unawaited(effects.acreate())]}
+    sound = {"QuerySet": lambda: effects.filter(pk=effects.create(name="QuerySet").pk)}
+    queue.on("placed")(lambda event: (lazy | sound)[event.aggregate_id]())
+    with django_db_blocker.unblock():
+        check(shop, queue, lazy, sound)
