@@ -26,6 +26,7 @@ use OutboxNode;
 use PostgreSQL::Test::Utils;
 
 our @EXPORT = qw(pages page_text blocks headings links anchor);
+our @EXPORT_OK = qw(blocks_in);
 
 # README.md, docs/*.md and what else is documentation, relative to the checkout.
 sub pages
@@ -41,10 +42,18 @@ sub page_text { return slurp_file(checkout() . "/$_[0]") }
 sub blocks
 {
 	my ($page) = @_;
+
+	return blocks_in($page, page_text($page));
+}
+
+# The same of any text. OutboxRelease uses it for released_blocks().
+sub blocks_in
+{
+	my ($page, $text) = @_;
 	my (@blocks, @directives, $block, $comment);
 	my $number = 0;
 
-	foreach my $line (split(/\n/, page_text($page)))
+	foreach my $line (split(/\n/, $text))
 	{
 		$number++;
 		if ($block)

@@ -20,10 +20,12 @@ use Exporter 'import';
 use File::Basename qw(dirname);
 use File::Copy qw(copy);
 use OutboxCopies;
+use OutboxDocs qw(blocks_in);
 use PostgreSQL::Test::Utils ();
 use Test::More;
 
-our @EXPORT = qw(newest_release release_to_update is_since release_kit release_install install_current update_node);
+our @EXPORT = qw(newest_release release_to_update is_since release_kit released_blocks release_install install_current
+  update_node);
 
 sub newest_release
 {
@@ -46,6 +48,14 @@ sub release_kit
 	my ($version) = @_;
 
 	return PostgreSQL::Test::Utils::slurp_file("$ENV{OUTBOX_RELEASES}/$version/outbox-source.sql");
+}
+
+# The blocks of code of a page as a release has printed it, in the form of OutboxDocs' blocks().
+sub released_blocks
+{
+	my ($version, $page) = @_;
+
+	return blocks_in($page, PostgreSQL::Test::Utils::slurp_file("$ENV{OUTBOX_RELEASES}/$version/$page"));
 }
 
 # Under another inode, as a package does it: a running server keeps the library that it has loaded.
