@@ -79,6 +79,7 @@ CREATE TABLE deferred (n integer UNIQUE DEFERRABLE INITIALLY DEFERRED);
 GRANT SELECT, INSERT ON effects, strays, deferred TO app;
 SQL
 	lengthen_leases($node, $_) foreach qw(postgres kit);
+	prepare_refusals($node, $_) foreach qw(postgres kit);
 	return;
 }
 
@@ -152,7 +153,8 @@ sub _begin_waking
 
 	foreach my $place (@places)
 	{
-		my %options = (pollMs => 3_600_000, $needs_option{ $place->{label} } ? (listen => 0 + $node->port) : ());
+		my %options = (pollMs => 3_600_000, secondQueue => "second_$place->{label}",
+			$needs_option{ $place->{label} } ? (listen => 0 + $node->port) : ());
 
 		push @workers, @{ _workers('waking', [$place], user => 'sleeper', options => \%options) };
 	}
@@ -182,6 +184,22 @@ sub _check_batches
 	_check_alone(\&check_batch_timeout, 'batch_options', \@first,
 		options => { batchSize => 10, timeoutMs => 2000, lenient => JSON::PP::true });
 	return;
+}
+
+# These parts take long, and cost little. So they run beside the others, and the result has their ends.
+sub _begin_slow_parts
+{
+	my ($batch_lease, @first) = @_;
+	my @ends;
+
+	push @ends, begin_slow_handler(_workers('slow', \@first)) if _runs('slow');
+	push @ends, begin_refused_give_back(_workers('give_back', \@first)) if _runs('give_back');
+	push @ends, begin_late_halves(_workers('halves', \@first, options => { batchSize => 10 }), $batch_lease)
+	  if _runs('halves');
+	push @ends, begin_idling(
+		_workers('idle', \@first, user => 'logged', options => { traceDriver => JSON::PP::true }), $node)
+	  if _runs('waking');
+	return @ends;
 }
 
 sub _check_versions
@@ -233,8 +251,7 @@ sub check_contract
 	my $usual = _workers('usual', \@places);
 
 	check_restart($usual, $node) if _runs('restart');
-	my @slow = _runs('slow') ? begin_slow_handler(_workers('slow', \@first)) : ();
-	push @slow, begin_idling(_workers('idle', \@first, user => 'logged'), $node) if _runs('waking');
+	my @slow = _begin_slow_parts($library{batch_lease_seconds} // 10, @first);
 	my @waiting = (
 		_runs('pool') ? begin_full_pool(_workers('pool', \@places, options => { poolSize => 3 })) : (),
 		_runs('silence') ? _begin_silence() : ());

@@ -15,7 +15,8 @@ use OutboxContractChecks;
 use OutboxContractHandlers qw(cases_of handle_cases measurements);
 use Test::More;
 
-our @EXPORT = qw(lengthen_leases check_batches check_batch_timeout check_batches_on_old_database);
+our @EXPORT = qw(lengthen_leases check_batches check_batch_timeout check_batches_on_old_database
+  begin_late_halves);
 
 # On a busy machine, halving a batch of careless handlers can outlast the lease, which costs sound messages an attempt.
 # So their first leases get longer. Call it before any handler runs in that database.
@@ -50,6 +51,13 @@ sub _sizes
 	return map { scalar @$_ } grep { grep { $is_wanted{$_} } @$_ } map { $_->{batch} } $worker->lines('batch');
 }
 
+sub _consumed
+{
+	my ($worker) = @_;
+
+	return sum0 map { $_->{value} } measurements($worker, 'messaging.client.consumed.messages');
+}
+
 sub _check_order
 {
 	my ($workers) = @_;
@@ -61,11 +69,11 @@ sub _check_order
 	each_is($workers, '... in one call', sub { join(' ', _sizes($_, @few)) }, '7');
 	each_is($workers, '... and one transaction',
 		sub { $_->sql("SELECT count(DISTINCT transaction) FROM effects WHERE queue = '@{[ $_->queue ]}'") }, 1);
-	eventually($workers, '... and its messages are counted',
-		sub { 7 == sum0 map { $_->{value} } measurements($_, 'messaging.client.consumed.messages') });
+	eventually($workers, '... and its messages are counted', sub { _consumed($_) == 7 });
 	$_->put_all(_sound(@many)) foreach @$workers;
 	each_is_done($workers, 'more messages need several batches', @many);
 	each_is($workers, '... of the chosen size', sub { max(_sizes($_, @many)) }, 10);
+	eventually($workers, '... and are counted too', sub { _consumed($_) == @few + @many });
 	return;
 }
 
@@ -114,11 +122,29 @@ sub _check_failing_together
 	my ($workers) = @_;
 	my @names = qw(together/1 together/2);
 	my @steps = (work(), step(sql => 'CREATE TEMP TABLE once () ON COMMIT DROP'));
+	my %before = map { $_ => _consumed($_) } @$workers;
 
 	$_->put_all(map { [ $_, \@steps ] } @names) foreach @$workers;
 	each_is_done($workers, 'messages that fail only together are handled', @names);
 	eventually($workers, '... and a warning has the error',
 		sub { scalar grep { $_->{log} eq 'warning' && $_->{error} =~ /\bonce\b/ } $_->log_of($names[0]) });
+	eventually($workers, '... and they are counted', sub { _consumed($_) >= $before{$_} + @names });
+	each_is($workers, '... only once', sub { _consumed($_) - $before{$_} }, scalar @names);
+	return;
+}
+
+sub _check_fresh_payloads
+{
+	my ($workers) = @_;
+	my @names = qw(spoiled/1 spoiled/2);
+
+	foreach my $worker (@$workers)
+	{
+		$worker->put_all((map { [ $_, [ work(), step('spoil') ] ] } @names),
+			[ 'spoiled/3', [ step(fail => 'no') ], [ work() ] ]);
+	}
+	each_is_done($workers, 'the halves of a batch get fresh payloads', @names, 'spoiled/3');
+	each_is($workers, '... in the same attempt', sub { $_->attempts_of(@names) }, '1');
 	return;
 }
 
@@ -203,14 +229,41 @@ sub check_batches
 	my ($workers) = @_;
 
 	_check_order($workers);
-	_check_halving($workers);
 	_check_failing_together($workers);
+	_check_halving($workers);
+	_check_fresh_payloads($workers);
 	_check_retry_after($workers);
 	_check_links($workers);
 	_check_seal($workers);
 	_check_hanging($workers, 'the server ends a hanging batch',
 		step(sql => 'SET LOCAL idle_in_transaction_session_timeout = 200'));
 	return;
+}
+
+# The first call takes over half of the lease, and fails. The first half then waits for a lock beyond the lease's end.
+# It gets one worker, and returns the function that ends the part.
+sub begin_late_halves
+{
+	my ($workers, $lease_seconds) = @_;
+	my ($worker) = @$workers;
+	my $rival = $worker->session;
+	my $slow = step(sql => "SELECT CASE nextval('calls') WHEN 1 THEN pg_sleep($lease_seconds * 0.55)
+		ELSE pg_advisory_xact_lock(1) END IS NULL");
+
+	$worker->sql('CREATE SEQUENCE calls; GRANT USAGE ON calls TO app');
+	$rival->query_safe('SELECT pg_advisory_lock(1)');
+	$worker->put_all([ 'slow half/1', [ $slow, work() ] ], _sound('slow half/2', 'waiting half/1'),
+		[ 'guilty/1', [ step(fail => 'no') ], [ work() ] ]);
+	return sub {
+		eventually($workers, 'a half does not wait beyond its lease',
+			sub { $_->have_left('waiting half/1') }, 30 + $lease_seconds);
+		$rival->quit;
+		each_is_done($workers, '... and the other is handled',
+			'slow half/1', 'slow half/2', 'waiting half/1', 'guilty/1');
+		each_is($workers, '... at no cost for the sound messages',
+			sub { $_->attempts_of('slow half/1', 'slow half/2', 'waiting half/1') }, '1');
+		stop_workers($workers);
+	};
 }
 
 # The workers have a timeout, and the option "lenient".

@@ -68,6 +68,9 @@ sub careless_cases
 		'repeats its commit' => [ $first, step(try => $commit, $written, $commit, $event, $commit), $fail ],
 		'rolls back and returns' => [ work(), step(try => step('rollback')) ],
 		'rolls back and goes on' => [ $first, step(try => step('rollback'), $written, $event, $commit) ],
+		'rolls back after a commit and a write' => [ work(), step(try => $commit, $stray, step('rollback')) ],
+		'rolls back after a commit, before the flush' =>
+		  [ work(), step(try => $commit, step(add => 'x'), step('rollback')) ],
 		'sends COMMIT and fails' => [ $first, step(try => _sql('COMMIT'), $written, _sql('COMMIT')), $fail ],
 		'sends END and fails' => [ $first, step(try => _sql("/* done */ end\n work;"), $written), $fail ],
 		'sends ROLLBACK and goes on' => [ $first, step(try => _sql('ROLLBACK'), $written, $event, _sql('COMMIT')) ],
@@ -88,6 +91,7 @@ sub careless_cases
 
 		'sound savepoint' =>
 		  [ $first, _sql('SAVEPOINT s'), $stray, _sql('ROLLBACK TO SAVEPOINT s'), $second, $event ],
+		'sound rollback after a commit' => [ work(), $commit, step('rollback') ],
 		'sound texts' =>
 		  [ _sql(q{SELECT 'a; COMMIT' AS "; ROLLBACK" -- ; END}, 'DO $$ BEGIN PERFORM 1; END $$'), work() ]);
 }

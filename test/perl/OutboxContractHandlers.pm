@@ -83,6 +83,29 @@ sub check_seal
 	return;
 }
 
+sub _check_causes
+{
+	my ($workers) = @_;
+	my $wrapped = step(wrap => step(fail => 'the innermost cause'));
+
+	$_->put_all([ 'cause/1', [ step(wrap => $wrapped) ] ], [ 'group/1', [ step(group => $wrapped) ] ])
+	  foreach @$workers;
+	eventually($workers, 'the recorded error has its innermost cause',
+		sub { $_->are(q{last_error LIKE '%the innermost cause%'}, 'cause/1', 'group/1') });
+	$_->discard('cause/1', 'group/1') foreach @$workers;
+	return;
+}
+
+sub _check_child
+{
+	my ($workers) = @_;
+
+	$_->put_all([ 'child/1', [ step('child'), work() ] ], [ 'child/2', [ work() ] ]) foreach @$workers;
+	each_is_done($workers, "the end of a handler's child process does not stop the worker", 'child/1', 'child/2');
+	each_is($workers, '... and costs no attempt', sub { $_->attempts_of('child/1', 'child/2') }, '1');
+	return;
+}
+
 sub check_errors
 {
 	my ($workers) = @_;
@@ -113,6 +136,8 @@ sub check_errors
 	$_->discard(@unusable, 'extreme payload/1') foreach @$workers;
 	each_is($workers, 'an unknown type reaches no handler',
 		sub { $_->effects_of('unknown type') }, 'nothing, 0 events');
+	_check_causes($workers);
+	_check_child($workers);
 	return;
 }
 
@@ -128,11 +153,18 @@ sub check_steering
 		$worker->put_all(
 			[ 'retry/1', [ work(), $retry ] ], [ 'retry/2', [ work() ] ],
 			[ 'park/1', [ work(), $park ] ], [ 'park/2', [ work() ] ],
+			[ 'wrapped retry/1', [ work(), step(wrap => step(wrap => $retry)) ] ],
+			[ 'wrapped park/1', [ work(), step(wrap => $park) ] ],
+			[ 'park in a group/1', [ work(), step(group => step(wrap => $park)) ] ],
 			[ 'late retry/1', [ work(), step(wait => 'lease'), $retry ] ],
 			[ 'late park/1', [ work(), step(wait => 'lease'), $park ] ]);
 	}
 	eventually($workers, 'RetryAfter chooses the wait, and counts', sub { $_->are($waits, 'retry/1') });
 	eventually($workers, 'Park parks at once', sub { $_->are($is_parked, 'park/1') });
+	eventually($workers, "both also steer as another error's cause",
+		sub { $_->are($waits, 'wrapped retry/1') && $_->are($is_parked, 'wrapped park/1', 'park in a group/1') });
+	eventually($workers, 'RetryAfter is logged as a warning',
+		sub { join(' ', map { $_->{log} } $_->log_of('retry/1')) eq 'warning' });
 	eventually($workers, 'two handlers outlast their leases',
 		sub { $_->are('leased AND due_at < now()', 'late retry/1', 'late park/1') });
 	# The queue gives such a handler one second, so the programs don't compete for the processors.
@@ -174,8 +206,12 @@ sub _check_log_and_traces
 	is(join(', ', map { $_->{span} . ($_->{failed} ? ' failed' : '') } @spans), "$process failed, $process",
 		$worker->label . ": each attempt has a span in the producer's trace");
 	is(scalar(grep { $_->{span} ne $process } $worker->lines('span')), 0, $worker->label . ': ... and polls have none');
-	like($worker->sql("SELECT e::text FROM outbox.events e WHERE aggregate_id = '$aggregate'"), qr/00-$trace-/,
-		$worker->label . ": the handler's event continues the trace");
+	foreach my $type (qw(issued by_sql))
+	{
+		my $query = "SELECT e::text FROM outbox.events e WHERE aggregate_id = '$aggregate' AND event_type = '$type'";
+
+		like($worker->sql($query), qr/00-$trace-/, $worker->label . ": the handler's event $type continues the trace");
+	}
 	return;
 }
 
@@ -219,7 +255,9 @@ sub check_signals
 
 	foreach my $worker (@$workers)
 	{
-		my $payload = $worker->payload([ step(fail => 'no customer') ], [ work() ]);
+		my $aggregate = $worker->aggregate_of('traced');
+		my $by_sql = step(sql => "SELECT outbox.enqueue('invoice', '$aggregate', 'by_sql', jsonb_build_object())");
+		my $payload = $worker->payload([ step(fail => 'no customer') ], [ $by_sql, work() ]);
 
 		$worker->sql($worker->put_statement('traced/1', $payload,
 			headers => { traceparent => "00-$trace-b7ad6b7169203331-01" }));

@@ -17,7 +17,7 @@ use PostgreSQL::Test::Utils qw(slurp_file);
 use Test::More;
 
 our @EXPORT = qw(check_restart check_locks check_stop check_crashes check_plain_work check_old_database
-  begin_silence begin_full_pool begin_slow_handler);
+  begin_silence begin_full_pool begin_slow_handler prepare_refusals begin_refused_give_back);
 
 # A handler that is halfway when the trouble comes, and then ignores all errors.
 sub _interrupted
@@ -106,6 +106,47 @@ sub check_locks
 		sub { $_->sql("SELECT DISTINCT settings FROM effects WHERE queue = '@{[ $_->queue ]}'") },
 		'read committed 0 0');
 	return;
+}
+
+# Messages of the aggregate "refused ..." get five more minutes of lease. Their give-backs fail until five seconds
+# after the end of the lease that the library has asked for. Call it before any handler runs in that database.
+sub prepare_refusals
+{
+	my ($node, $database) = @_;
+
+	$node->safe_psql($database, <<'SQL');
+CREATE FUNCTION public.refuse_give_back() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+	IF NEW.leased THEN
+		NEW.due_at := NEW.due_at + interval '5 min';
+	ELSIF clock_timestamp() < OLD.due_at - interval '4 min 55 s' THEN
+		RAISE 'the give-back is refused';
+	END IF;
+	RETURN NEW;
+END $$;
+CREATE TRIGGER refuse_give_back BEFORE UPDATE ON outbox.queued_message FOR EACH ROW
+WHEN (NEW.leased <> OLD.leased AND NEW.attempts = 1 AND (NEW.message).aggregate_id LIKE '% refused %')
+EXECUTE FUNCTION public.refuse_give_back();
+SQL
+	return;
+}
+
+sub begin_refused_give_back
+{
+	my ($workers) = @_;
+
+	foreach my $worker (@$workers)
+	{
+		$worker->put_all([ 'refused park/1', [ step(park => 'hopeless') ] ],
+			[ 'refused retry/1', [ step(retry_after => 3_600_000) ] ]);
+	}
+	return sub {
+		eventually($workers, 'a give-back that fails for longer than a lease is kept', sub {
+			$_->are(q{parked AND attempts = 1 AND last_error LIKE '%hopeless%'}, 'refused park/1')
+			  && $_->are(q{NOT leased AND attempts = 1 AND due_at > now() + '50 min'}, 'refused retry/1');
+		});
+		stop_workers($workers);
+	};
 }
 
 sub check_stop

@@ -17,7 +17,7 @@ use Test::More;
 
 our @EXPORT = qw(begin_waking begin_idling check_polling check_without_listening check_refused_listener);
 
-# The workers poll once an hour. Their first look may find the first message.
+# The workers have two queues, and poll once an hour. Their first look may find the first message.
 sub begin_waking
 {
 	my ($workers, $node) = @_;
@@ -26,6 +26,8 @@ sub begin_waking
 	{
 		$_->put("woken $number/1", [ work() ]) foreach @$workers;
 		each_is_done($workers, "new message $number wakes the worker", "woken $number/1");
+		$_->put_into_second_queue("second queue $number/1", [ work() ]) foreach @$workers;
+		each_is_done($workers, '... also in its second queue', "second queue $number/1");
 	}
 	$_->put('backs off/1', [ step(fail => 'no') ], [ work() ]) foreach @$workers;
 	each_is_done($workers, 'the worker looks when its own retry is due', 'backs off/1');
@@ -35,18 +37,20 @@ sub begin_waking
 	my $listeners = q{FROM pg_stat_activity WHERE usename = 'sleeper' AND query LIKE '%outbox.listen(%'};
 
 	ok(within(slack(30), sub { $node->safe_psql('postgres', "SELECT count(*) $listeners") == @$workers }),
-		'each process listens on one connection');
+		'each process listens on one connection for both queues');
 	$node->safe_psql('postgres', "SELECT pg_terminate_backend(pid, 10000) $listeners");
 	$_->put('unheard/1', [ work() ]) foreach @$workers;
+	$_->put_into_second_queue('unheard there/1', [ work() ]) foreach @$workers;
 	return sub {
-		each_is_done($workers, 'a listener that connects again finds what it has missed', 'unheard/1');
+		each_is_done($workers, 'a listener that connects again finds what it has missed',
+			'unheard/1', 'unheard there/1');
 		$_->put('heard/1', [ work() ]) foreach @$workers;
 		each_is_done($workers, '... and is woken again', 'heard/1');
 		stop_workers($workers);
 	};
 }
 
-# The worker has the default options, and the server logs the statements of its role.
+# The worker has the default options, and traces its driver. The server logs the statements of its role.
 sub begin_idling
 {
 	my ($workers, $node) = @_;
@@ -54,12 +58,20 @@ sub begin_idling
 	my $before = $polls->();
 
 	eventually($workers, 'an idle worker polls', sub { $polls->() > $before + 1 });
+	$_->put('traced driver/1', [ work() ]) foreach @$workers;
+	each_is_done($workers, '... and handles a message', 'traced driver/1');
+	eventually($workers, "... whose statements have the driver's spans", sub { scalar $_->lines('driver_span') });
 	return sub {
 		# A slow machine only makes the polls fewer. Every 100 ms, there would be twenty.
 		eventually($workers, '... but seldom', sub {
 			my $since = $polls->();
 
 			return never_within(2, sub { $polls->() > $since + 3 });
+		});
+		eventually($workers, '... and its polls have no spans of the driver', sub {
+			my ($since, $spans) = ($polls->(), scalar $_->lines('driver_span'));
+
+			return within(slack(30), sub { $polls->() > $since + 1 }) && $_->lines('driver_span') == $spans;
 		});
 		stop_workers($workers);
 	};

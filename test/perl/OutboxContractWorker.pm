@@ -32,8 +32,8 @@ sub new
 
 	$self->{gates} = PostgreSQL::Test::Utils::tempdir('gates');
 	$self->{output} = "$PostgreSQL::Test::Utils::log_path/$self->{queue}.out";
-	$self->sql("SELECT outbox.subscribe_queue('OUTBOX', '$self->{queue}', role => 'app',
-		max_attempts => $self->{max_attempts})");
+	$self->sql("SELECT outbox.subscribe_queue('OUTBOX', '$_', role => 'app', max_attempts => $self->{max_attempts})")
+	  foreach $self->{queue}, $self->{options}{secondQueue} // ();
 	push @workers, $self;
 	return $self;
 }
@@ -133,13 +133,13 @@ sub id_of
 
 sub aggregate_of { my ($self, $name) = @_; return "$self->{queue} " . ($name =~ s{/\d+$}{}r) }
 
-# The statement that stores a message with this text of a payload. The options are type and headers.
+# The statement that stores a message with this text of a payload. The options are type, headers and queue.
 sub put_statement
 {
 	my ($self, $name, $payload, %opt) = @_;
 
 	return sprintf(q{SELECT outbox.put_message('%s', 'order', '%s', '%s', $json$%s$json$, '%s', '%s');},
-		$self->{queue}, $self->aggregate_of($name), $opt{type} // 'run', $payload, $self->id_of($name),
+		$opt{queue} // $self->{queue}, $self->aggregate_of($name), $opt{type} // 'run', $payload, $self->id_of($name),
 		$json->encode($opt{headers} // {}));
 }
 
@@ -151,6 +151,13 @@ sub put
 	my ($self, $name, @attempts) = @_;
 
 	return $self->put_all([ $name, @attempts ]);
+}
+
+sub put_into_second_queue
+{
+	my ($self, $name, @attempts) = @_;
+
+	return $self->sql($self->put_statement($name, $self->payload(@attempts), queue => $self->{options}{secondQueue}));
 }
 
 # Stores several messages at once. Each is a list of the arguments of put().
@@ -224,7 +231,7 @@ sub attempts_of
 sub describe
 {
 	my ($self) = @_;
-	my @output = map { substr($_, 0, 400) } grep { !/^\{"(?:span|metric)"/ }
+	my @output = map { substr($_, 0, 400) } grep { !/^\{"(?:span|driver_span|metric)"/ }
 	  split(/\n/, PostgreSQL::Test::Utils::slurp_file($self->{output}));
 	my $messages = $self->sql(qq{
 		SELECT (message).aggregate_id, attempts, leased, parked, due_at - now(), left(last_error, 100)

@@ -19,6 +19,7 @@ my %released_commands =
 
 check_contract(
 	clients => [qw(psycopg psycopg_async asyncpg sqlalchemy sqlalchemy_async django)],
+	batch_lease_seconds => 60,
 	command => \@command,
 	released_commands => \%released_commands);
 done_testing();
