@@ -81,7 +81,9 @@ class Project:
 @pytest.fixture
 def project(tmp_path):
     with psycopg.connect(autocommit=True) as connection:
-        yield Project(tmp_path, connection)
+        project = Project(tmp_path, connection)
+        yield project
+        connection.execute("SELECT outbox.unsubscribe('OUTBOX', %s, forget => true)", [project.queue])
 
 
 def test_until_idle_handles_all_that_is_due(project):

@@ -34,7 +34,9 @@ class Shop:
 @pytest.fixture
 def shop():
     with psycopg.connect(autocommit=True) as connection:
-        yield Shop(connection)
+        shop = Shop(connection)
+        yield shop
+        connection.execute("SELECT outbox.unsubscribe('OUTBOX', %s, forget => true)", [shop.name])
 
 
 async def drain(queue):
