@@ -1,5 +1,7 @@
-"""What a worker does with a handler that it cannot honour, or whose work has not happened."""
+"""What a worker does with a handler that it cannot honour, and what it reports of one that fails."""
 
+import asyncio
+import re
 from dataclasses import dataclass
 from datetime import timedelta
 from decimal import Decimal
@@ -9,8 +11,8 @@ import psycopg
 import pydantic
 import pytest
 
-from pg_outbox import Event
-from pg_outbox.psycopg import Queue
+from pg_outbox import Event, Park, RetryAfter
+from pg_outbox.psycopg import AsyncQueue, Queue
 
 
 @dataclass
@@ -73,3 +75,48 @@ def test_an_annotation_that_cannot_be_honoured_is_named_at_the_start(shop, caplo
 def test_a_sound_annotation_gets_no_warning(shop, caplog, annotation):
     work_beside(shop, annotation)
     assert warnings_of(caplog) == []
+
+
+def caused(error, cause):
+    error.__cause__ = cause
+    return error
+
+
+def test_the_recorded_error_has_its_innermost_cause(shop):
+    queue = AsyncQueue(shop.queue, psycopg.AsyncConnection.connect)
+    errors = {
+        "park": caused(Park("no customer"), KeyError("ann")),
+        "long": caused(RuntimeError("x" * 2000), caused(ValueError("between"), OSError("no route"))),
+        "repeated": caused(RuntimeError("the driver says: no table"), ValueError("no table")),
+    }
+
+    async def branch(error):
+        raise error
+
+    @queue.on("placed")
+    async def handle(event, connection):
+        if event.aggregate_id != "park":
+            raise errors[event.aggregate_id]
+        async with asyncio.TaskGroup() as group:
+            group.create_task(branch(errors["park"]))
+
+    shop.put(*errors)
+    shop.work(queue)
+    recorded = shop.errors()
+    assert recorded["park"].endswith("Park: no customer, caused by KeyError: 'ann'")
+    assert re.fullmatch("RuntimeError: x+, caused by OSError: no route", recorded["long"])
+    assert recorded["repeated"] == "RuntimeError: the driver says: no table"
+
+
+def test_retry_after_is_a_warning_without_a_traceback(shop, caplog):
+    queue = Queue(shop.queue, psycopg.connect)
+
+    @queue.on("placed")
+    def handle(event, connection):
+        raise RetryAfter(60, "the bank is busy")
+
+    shop.put("1")
+    shop.work(queue)
+    (warning,) = warnings_of(caplog)
+    assert "the bank is busy" in warning
+    assert "Traceback" not in caplog.text
