@@ -1,5 +1,6 @@
 """The connection that a handler gets from psycopg or asyncpg."""
 
+import asyncio
 import inspect
 import os
 from contextlib import suppress
@@ -60,6 +61,39 @@ def test_an_async_rollback_right_after_a_commit_undoes_nothing(shop):
     shop.put("commits", "writes between")
     shop.work(queue)
     assert (shop.effects(), list(shop.errors())) == (["commits"], ["writes between"])
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
+def test_a_statement_that_nobody_awaits_fails_the_attempt(shop, driver):
+    queue = asyncpg_queue(shop) if driver == "asyncpg" else AsyncQueue(shop.queue, psycopg.AsyncConnection.connect)
+    # The driver cannot send this value, so the server's transaction stays sound.
+    unsendable = ("SELECT $1::int", object()) if driver == "asyncpg" else ("SELECT %s", [object()])
+    forgotten = []
+
+    @queue.on("placed")
+    async def handle(event, connection):
+        await connection.execute(f"INSERT INTO effects VALUES ('{event.aggregate_id}')")
+        match event.aggregate_id:
+            case "no await":
+                forgotten.append(connection.execute("SELECT"))
+            case "task has not begun":
+                asyncio.create_task(connection.execute("SELECT"))  # noqa: RUF006
+            case "task has failed":
+                await asyncio.wait([asyncio.create_task(connection.execute(*unsendable))])
+            case "error is seen":
+                with suppress(Exception):
+                    await connection.execute(*unsendable)
+                await asyncio.gather(connection.execute(*unsendable), return_exceptions=True)
+            case "task is awaited":
+                await asyncio.create_task(connection.execute("SELECT"))
+
+    shop.put("no await", "task has not begun", "task has failed", "error is seen", "task is awaited")
+    shop.work(queue)
+    forgotten[0].close()
+    errors = shop.errors()
+    assert shop.effects() == ["error is seen", "task is awaited"]
+    assert "object" in errors.pop("task has failed")
+    assert ["has not awaited" in error for error in errors.values()] == [True, True]
 
 
 def test_a_spy_sees_the_calls_of_its_own_handler(shop):

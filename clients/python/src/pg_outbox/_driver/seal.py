@@ -8,6 +8,8 @@ from .transaction import Guard
 
 # What these methods return can run statements, so it is sealed too.
 _MAKERS = frozenset({"cursor", "execute", "prepare"})
+# The methods whose names begin like this can write.
+_STATEMENTS = ("execute", "fetch", "copy")
 
 
 def _is_method(target: object, name: str) -> bool:
@@ -59,9 +61,13 @@ class SealedConnection:
         # The check must wait until the coroutine runs, which can be after the handler's end.
         async def call(*arguments: Any, **options: Any) -> Any:
             self._attempt.check()
-            return self._lend_on(name, await method(*arguments, **options))
+            try:
+                return self._lend_on(name, await method(*arguments, **options))
+            except Exception:
+                self._attempt.calls.note_failure()
+                raise
 
-        return call
+        return self._attempt.calls.noting(call) if name.startswith(_STATEMENTS) else call
 
     def _lend_on(self, name: str, result: Any) -> Any:
         can_run = name in _MAKERS and hasattr(result, "executemany")
