@@ -41,11 +41,16 @@ def url_of(options: dict[str, Any], port: int) -> str:
     return "postgresql://{user}:{password}@{host}:{port}/{database}".format_map(options | changed)
 
 
-def worker_of(options: dict[str, Any]) -> Worker:
+def workers_of(options: dict[str, Any]) -> list[Worker]:
     family, _, variant = options["client"].partition("_")
     module = importlib.import_module(f"with_{family}")
     client = module.AsyncClient if variant == "async" or family == "asyncpg" else module.Client
-    queue = client.create_queue(options | {"url": url_of(options, options["port"])}, options.get("lenient", False))
+    client.set_up(options | {"url": url_of(options, options["port"])})
+    return [worker_of(options[key], client, options) for key in ("queue", "secondQueue") if key in options]
+
+
+def worker_of(name: str, client: Any, options: dict[str, Any]) -> Worker:
+    queue = client.create_queue(name, options.get("lenient", False))
     register(queue, client, options)
     listen = options.get("listen", True)
     return Worker(
@@ -58,14 +63,21 @@ def worker_of(options: dict[str, Any]) -> Worker:
     )
 
 
-async def serve(worker: Worker) -> None:
+async def serve(workers: list[Worker]) -> None:
     stop = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
-    async with worker:
-        await stop.wait()
+
+    async def work(worker: Worker) -> None:
+        async with worker:
+            await stop.wait()
+
+    await asyncio.gather(*map(work, workers))
     # An orderly exit would wait for the handlers that hang.
     os._exit(0)
 
 
+given = json.loads(sys.argv[1])
 signals.install()
-asyncio.run(serve(worker_of(json.loads(sys.argv[1]))))
+if given.get("traceDriver"):
+    signals.trace_psycopg()
+asyncio.run(serve(workers_of(given)))

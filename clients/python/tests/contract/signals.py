@@ -3,10 +3,12 @@
 import json
 import logging
 import os
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any
 
+import psycopg
 from opentelemetry import metrics, trace
+from opentelemetry.instrumentation.utils import is_instrumentation_enabled
 from opentelemetry.sdk.trace import ReadableSpan, SpanProcessor, TracerProvider
 
 FIELDS = {
@@ -34,6 +36,9 @@ class Log(logging.Handler):
 
 class Spans(SpanProcessor):
     def on_end(self, span: ReadableSpan) -> None:
+        if span.instrumentation_scope.name == "driver":
+            emit(driver_span=span.name)
+            return
         emit(
             span=span.name,
             trace=f"{span.context.trace_id:032x}",
@@ -68,3 +73,14 @@ def install() -> None:
     provider.add_span_processor(Spans())
     trace.set_tracer_provider(provider)
     metrics.set_meter_provider(Meters())
+
+
+def trace_psycopg() -> None:
+    """conda-forge lacks psycopg's instrumentation. This one asks the same question, and also sees our own cursors."""
+    tracer, execute = trace.get_tracer("driver"), psycopg.Cursor.execute
+
+    def traced(*arguments: Any, **options: Any) -> Any:
+        with tracer.start_as_current_span("execute") if is_instrumentation_enabled() else nullcontext():
+            return execute(*arguments, **options)
+
+    psycopg.Cursor.execute = traced

@@ -1,6 +1,7 @@
 """Does what a payload says. With a blocking client, the coroutines never suspend, and branches are threads."""
 
 import asyncio
+import multiprocessing
 import os
 import signal
 import threading
@@ -116,6 +117,16 @@ class Run:
                 await getattr(self.client, step.do)("invoice", self.event.aggregate_id, step.text, {})
             case "try" | "list" | "all" | "detach" | "wait" | "hang" | "await_cancel":
                 await self.flow(step)
+            case "wrap" | "group":
+                await self.wrapped(step)
+            case "spoil":
+                for steps in self.event.payload.attempts:
+                    steps.clear()
+            case "child":
+                # The end of the block sends SIGTERM.
+                with multiprocessing.get_context("fork").Pool(1) as pool:
+                    pool.apply_async(time.sleep, [3600])
+                    await self.branches.sleep(0.2)
             case "note":
                 self.note(step.text)
             case "exit":
@@ -144,6 +155,14 @@ class Run:
                 await self.branches.await_cancel()
                 self.note("cancelled")
                 raise asyncio.CancelledError
+
+    async def wrapped(self, step: Step) -> None:
+        try:
+            await self.all_of(step.steps)
+        except Exception as error:
+            if step.do == "group":
+                raise ExceptionGroup("a branch has failed", [error]) from None
+            raise RuntimeError("wrapped") from error
 
     def row(self, name: str) -> dict[str, Any]:
         event = self.event

@@ -10,11 +10,14 @@ class AsyncClient:
     is_async = True
 
     @classmethod
-    def create_queue(cls, options, ignore_unknown):
+    def set_up(cls, options):
         settings = {"statement_cache_size": 0} if options["pooler"] else {}
         cls.queue_name = options["queue"]
         cls.connect = staticmethod(partial(asyncpg.connect, options["url"], **settings))
-        return AsyncQueue(cls.queue_name, cls.connect, ignore_unknown=ignore_unknown)
+
+    @classmethod
+    def create_queue(cls, name, ignore_unknown):
+        return AsyncQueue(name, cls.connect, ignore_unknown=ignore_unknown)
 
     def __init__(self, connection):
         self.connection = connection

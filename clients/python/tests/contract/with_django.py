@@ -34,14 +34,17 @@ class Client:
     is_async = False
 
     @classmethod
-    def create_queue(cls, options, ignore_unknown):
+    def set_up(cls, options):
         database = {name.upper(): options[name] for name in ("host", "port", "user", "password")}
         database |= {"ENGINE": "django.db.backends.postgresql", "NAME": options["database"]}
         settings.configure(DATABASES={"default": database}, LOGGING_CONFIG=None)
         django.setup()
         effects()
         cls.queue_name = options["queue"]
-        return Queue(cls.queue_name, ignore_unknown=ignore_unknown)
+
+    @classmethod
+    def create_queue(cls, name, ignore_unknown):
+        return Queue(name, ignore_unknown=ignore_unknown)
 
     def __init__(self):
         self.connection = connections["default"]

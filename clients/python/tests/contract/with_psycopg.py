@@ -18,9 +18,12 @@ class Client:
     is_async = False
 
     @classmethod
-    def create_queue(cls, options, ignore_unknown):
+    def set_up(cls, options):
         cls.queue_name, cls.connect = options["queue"], staticmethod(connect_with(psycopg.Connection, options))
-        return Queue(cls.queue_name, cls.connect, ignore_unknown=ignore_unknown)
+
+    @classmethod
+    def create_queue(cls, name, ignore_unknown):
+        return Queue(name, cls.connect, ignore_unknown=ignore_unknown)
 
     def __init__(self, connection):
         self.connection, self.cursor = connection, connection.cursor()
@@ -59,9 +62,12 @@ class AsyncClient:
     is_async = True
 
     @classmethod
-    def create_queue(cls, options, ignore_unknown):
+    def set_up(cls, options):
         cls.queue_name, cls.connect = options["queue"], staticmethod(connect_with(psycopg.AsyncConnection, options))
-        return AsyncQueue(cls.queue_name, cls.connect, ignore_unknown=ignore_unknown)
+
+    @classmethod
+    def create_queue(cls, name, ignore_unknown):
+        return AsyncQueue(name, cls.connect, ignore_unknown=ignore_unknown)
 
     def __init__(self, connection):
         self.connection = connection

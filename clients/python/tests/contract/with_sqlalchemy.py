@@ -34,9 +34,12 @@ class Client:
     is_async = False
 
     @classmethod
-    def create_queue(cls, options, ignore_unknown):
+    def set_up(cls, options):
         cls.queue_name, cls.engine = options["queue"], engine_of(create_engine, "psycopg2", options)
-        return Queue(cls.queue_name, sessionmaker(cls.engine), ignore_unknown=ignore_unknown)
+
+    @classmethod
+    def create_queue(cls, name, ignore_unknown):
+        return Queue(name, sessionmaker(cls.engine), ignore_unknown=ignore_unknown)
 
     def __init__(self, session):
         self.session = session
@@ -78,9 +81,12 @@ class AsyncClient:
     is_async = True
 
     @classmethod
-    def create_queue(cls, options, ignore_unknown):
+    def set_up(cls, options):
         cls.queue_name, cls.engine = options["queue"], engine_of(create_async_engine, "asyncpg", options)
-        return AsyncQueue(cls.queue_name, async_sessionmaker(cls.engine), ignore_unknown=ignore_unknown)
+
+    @classmethod
+    def create_queue(cls, name, ignore_unknown):
+        return AsyncQueue(name, async_sessionmaker(cls.engine), ignore_unknown=ignore_unknown)
 
     def __init__(self, session):
         self.session = session
