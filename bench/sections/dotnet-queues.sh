@@ -31,8 +31,14 @@ start_consumer() {
 	consumer=$!
 }
 
-# count_round_trips FIGURE CONSUMER...: for each message, without the handler's own. Each request fits into one segment
-# of TCP, so the kernel has counted them. The consumer is frozen before it is idle.
+# Each request of the consumer fits into one segment of TCP, so the kernel has counted them.
+count_requests() {
+	ss -HOtinp "dport = :$PGPORT" | grep "pid=$consumer," | grep -o 'data_segs_out:[0-9]*' |
+		awk -F: '{ sum += $2 } END { print sum }'
+}
+
+# count_round_trips FIGURE CONSUMER...: for each message, without the handler's own.
+# The consumer is frozen before it is idle.
 count_round_trips() {
 	local segments
 	begin_run
@@ -40,8 +46,7 @@ count_round_trips() {
 	start_consumer "${@:2}"
 	wait_for_effects $((short_backlog / 2))
 	kill -STOP "$consumer"
-	segments=$(ss -HOtinp "dport = :$PGPORT" | grep "pid=$consumer," | grep -o 'data_segs_out:[0-9]*' |
-		awk -F: '{ sum += $2 } END { print sum }')
+	segments=$(count_requests)
 	stop_consumer
 	record "$1" "$(sql -c "SELECT round($segments.0 / count(*) - 1, 2) FROM effects")"
 }
