@@ -1,11 +1,13 @@
 """deliver() and enqueue() in the transaction of pytest-django, which is that of Django's TestCase."""
 
 import pytest
+from django.core.management import CommandError, call_command
 from django.db import IntegrityError, connection, transaction
 from django_models import Effect
 
 from pg_outbox import OutsideTransaction
 from pg_outbox.django import Queue, enqueue
+from pg_outbox.management.commands.outbox_worker import Command
 
 
 @pytest.fixture
@@ -70,3 +72,15 @@ def test_the_transaction_of_a_test_does_not_hide_a_missing_atomic(db):
         enqueue("order", 1, "placed", {})
     with transaction.atomic():
         enqueue("order", 1, "placed", {})
+
+
+def test_a_worker_says_that_it_cannot_see_the_transaction_of_a_test(queue, db):
+    with pytest.raises(CommandError, match=r"deliver\(\)"):
+        call_command(Command(), queue.name, "--until-idle")
+
+
+def test_a_worker_runs_beside_the_transaction_of_an_application(queue, shop, django_db_blocker):
+    shop.put("1", payload={"total": 5})
+    with django_db_blocker.unblock(), transaction.atomic():
+        call_command(Command(), queue.name, "--until-idle")
+    assert shop.effects() == ["1"]

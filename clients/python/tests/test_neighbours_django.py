@@ -1,9 +1,12 @@
 """A worker beside Django's routers, django-tenants and Celery."""
 
-from contextlib import contextmanager, nullcontext
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, nullcontext, suppress
+from unittest.mock import patch
 
 import pytest
-from django.db import connections, transaction
+from django.db import connection, connections, transaction
+from django.db.models.signals import post_save, pre_save
 from django_models import Effect
 
 from pg_outbox import outside
@@ -109,3 +112,129 @@ def test_a_durable_block_fails_the_attempt(shop):
     shop.work(queue)
     assert shop.effects() == []
     assert "RuntimeError" in shop.errors()["1"]
+
+
+@contextmanager
+def as_tenant(name):
+    """It does what schema_context() of django-tenants does."""
+    connections["tenants"].set_schema(name)
+    try:
+        yield
+    finally:
+        connections["tenants"].set_schema_to_public()
+
+
+def test_signals_and_callbacks_see_what_they_see_in_a_request(shop):
+    seen = []
+
+    def note(what):
+        seen.append((what, connections["tenants"].schema_name, connections["tenants"].in_atomic_block, shop.effects()))
+
+    def on_commit(callback, **options):
+        transaction.on_commit(callback, using="tenants", **options)
+
+    def saving(instance, **_):
+        note(f"saving {instance.name}")
+
+    def saved(instance, **_):
+        on_commit(lambda: note(f"committed {instance.name}"))
+
+    def work():
+        effects = Effect.objects.using("tenants")
+        effects.create(name="a")
+        with suppress(ValueError), transaction.atomic("tenants"):
+            effects.create(name="undone")
+            raise ValueError
+        on_commit(lambda: 1 / 0, robust=True)
+        on_commit(lambda: effects.create(name="c"))
+        with transaction.atomic("tenants"):
+            effects.create(name="b")
+
+    queue = Queue(shop.queue, using="tenants")
+    queue.around(lambda event: as_tenant(event.aggregate_id), include_commit=True)
+    queue.on("placed")(lambda event: work())
+    pre_save.connect(saving)
+    post_save.connect(saved)
+    try:
+        with as_tenant("acme"), transaction.atomic("tenants"):
+            work()
+        in_request = seen.copy()
+        seen.clear()
+        shop.connection.execute("DELETE FROM effects")
+        shop.put("acme")
+        shop.work(queue)
+    finally:
+        pre_save.disconnect(saving)
+        post_save.disconnect(saved)
+    assert seen == in_request
+    assert ("committed c", "acme", False, ["a", "b", "c"]) in seen
+
+
+def test_a_rollback_right_after_a_commit_undoes_nothing(shop):
+    queue = Queue(shop.queue)
+
+    @queue.on("placed")
+    def handle(event):
+        Effect.objects.create(name=event.aggregate_id)
+        if event.aggregate_id == "in a block":
+            with transaction.atomic():
+                transaction.commit()
+        if event.aggregate_id != "no commit":
+            transaction.commit()
+        if event.aggregate_id == "writes between":
+            Effect.objects.create(name="between")
+        with suppress(Exception):
+            transaction.rollback()
+        if event.aggregate_id == "fails":
+            raise ValueError
+
+    shop.put("commits", "fails", "in a block", "no commit", "writes between")
+    shop.work(queue)
+    assert shop.effects() == ["commits"]
+    assert sorted(shop.errors()) == ["fails", "in a block", "no commit", "writes between"]
+
+
+def test_a_kept_cursor_does_not_reach_the_next_event(shop):
+    queue, kept = Queue(shop.queue), []
+
+    @queue.on("placed")
+    def handle(event):
+        with ThreadPoolExecutor() as executor:
+            for cursor in kept:
+                executor.submit(cursor.execute, "INSERT INTO effects VALUES ('stray')")
+        own = connection.cursor()
+        kept.append(own)
+        transaction.on_commit(lambda: own.execute("INSERT INTO effects VALUES (%s)", [event.aggregate_id]))
+
+    shop.put("1", "2")
+    shop.work(queue)
+    assert (shop.effects(), shop.errors()) == (["1", "2"], {})
+
+
+def test_an_alias_whose_driver_is_missing_does_not_stop_the_handlers(shop):
+    queue = Queue(shop.queue)
+    queue.on("placed")(lambda event: Effect.objects.create(name=event.aggregate_id))
+    shop.put("1")
+    legacy = connections.settings["default"] | {"ENGINE": "django.db.backends.oracle"}
+    with patch.dict(connections.settings, legacy=legacy):
+        shop.work(queue)
+    assert (shop.effects(), shop.errors()) == (["1"], {})
+
+
+def test_a_spy_sees_the_calls_of_the_handler(shop):
+    queue = Queue(shop.queue)
+
+    @queue.on("placed")
+    def handle(event):
+        wrapper = connections["default"]
+        with (
+            patch.object(wrapper, "cursor", wraps=wrapper.cursor) as cursor,
+            patch.object(wrapper, "commit", wraps=wrapper.commit) as commit,
+        ):
+            Effect.objects.create(name=event.aggregate_id)
+            transaction.commit()
+        assert (cursor.call_count, commit.call_count) == (1, 1)
+
+    shop.put("1", "2")
+    shop.work(queue)
+    assert (shop.effects(), shop.errors()) == (["1", "2"], {})
