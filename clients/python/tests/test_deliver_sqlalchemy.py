@@ -1,10 +1,12 @@
 """deliver() in a session that has joined a test's transaction, as SQLAlchemy's manual recommends."""
 
+from contextlib import contextmanager
+
 import pytest
 from sqlalchemy import create_engine, select
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
-from sqlalchemy.orm import Session, sessionmaker
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy_models import Effect
 
 from pg_outbox.sqlalchemy import AsyncQueue, Queue, aenqueue, enqueue
@@ -65,3 +67,44 @@ async def test_an_async_session(shop, driver):
         assert (await session.scalars(NAMES)).all() == ["0", "1"]
     await engine.dispose()
     assert shop.effects() == []
+
+
+@pytest.mark.parametrize("include_commit", [False, True])
+def test_a_hook_that_removes_its_scoped_session_spares_that_of_the_test(shop, include_commit):
+    engine = create_engine("postgresql+psycopg://")
+    sessions = scoped_session(sessionmaker(engine))
+    queue = Queue(shop.queue, sessions)
+
+    @queue.around(include_commit=include_commit)
+    @contextmanager
+    def like_a_request(event):
+        yield
+        sessions.remove()
+
+    queue.on("placed")(lambda event, session: sessions.add(Effect(name=event.aggregate_id)))
+    with sessions() as session:
+        session.add(Effect(name="0"))
+        queue.deliver(sessions, "order", 1, "placed", {})
+        assert sessions() is session
+        assert session.scalars(NAMES).all() == ["0", "1"]
+    engine.dispose()
+    assert shop.effects() == []
+
+
+def test_the_tenant_of_a_handler_does_not_reach_the_test(shop):
+    """The library assigns a private attribute of the connection. If that were renamed, nothing else would fail."""
+    shop.connection.execute(f"CREATE SCHEMA {shop.queue} CREATE TABLE effects (name text)")
+    engine = create_engine("postgresql+psycopg://")
+    queue = Queue(shop.queue, sessionmaker(engine))
+
+    @queue.on("placed")
+    def handle(event, session):
+        session.connection(execution_options={"schema_translate_map": {None: shop.queue}})
+        session.add(Effect(name="tenant"))
+
+    with Session(engine) as session:
+        session.add(Effect(name="public"))
+        queue.deliver(session, "order", 1, "placed", {})
+        assert session.connection().get_execution_options() == {}
+        assert session.scalars(NAMES).all() == ["public"]
+    engine.dispose()

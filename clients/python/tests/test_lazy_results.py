@@ -56,6 +56,22 @@ def test_a_list_of_calls_that_nobody_has_awaited(shop, unawaited):
     check(shop, queue, ["forgotten"], ["awaited"])
 
 
+def test_a_write_of_an_async_session_that_nobody_has_awaited(shop, unawaited):
+    queue = AsyncQueue(shop.queue, async_sessionmaker(create_async_engine("postgresql+psycopg://")))
+
+    @queue.on("placed")
+    async def handle(event, session):
+        row = await session.merge(Effect(name=event.aggregate_id))
+        # The worker makes up for this one.
+        unawaited(session.commit())
+        if event.aggregate_id == "delete":
+            unawaited(session.delete(row))
+        if event.aggregate_id == "execute":
+            unawaited(session.execute(delete(Effect)))
+
+    check(shop, queue, ["delete", "execute"], ["commit"])
+
+
 def test_the_calls_of_django(shop, django_db_blocker, unawaited):
     """A QuerySet only reads, so no write is lost with it."""
     queue, effects = django.Queue(shop.queue), DjangoEffect.objects

@@ -1,15 +1,17 @@
-"""A worker beside Flask-SQLAlchemy, scoped sessions, listeners, replicas and gunicorn."""
+"""A worker beside scoped sessions, listeners, replicas and gunicorn."""
 
 import os
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
+from unittest.mock import patch
 
 import pytest
-from sqlalchemy import create_engine, event, func, insert, select
+from sqlalchemy import Delete, Update, create_engine, event, func, insert, select, text
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy_models import Base, Effect
 
-from pg_outbox.sqlalchemy import AsyncQueue, Queue, enqueue
+from pg_outbox.sqlalchemy import AsyncQueue, Queue, aenqueue, enqueue
 
 
 @pytest.fixture
@@ -283,3 +285,250 @@ def test_a_forked_worker_leaves_the_connections_of_its_parent_alone(shop, engine
     assert last_use() == before
     with engine.connect() as connection:
         assert connection.scalar(select(func.pg_backend_pid())) == pooled
+
+
+def stored_events(shop, event_id):
+    return shop.connection.execute("SELECT count(*) FROM outbox.events WHERE event_id = %s", [event_id]).fetchone()[0]
+
+
+ROUTES_TO_PRIMARY = {
+    "as in the manual": lambda session, clause: session._flushing or isinstance(clause, Update | Delete),
+    "by the flush": lambda session, clause: session._flushing,
+}
+
+
+@pytest.fixture(params=ROUTES_TO_PRIMARY)
+def routing_sessions(request, engine):
+    replica = create_engine("postgresql+psycopg:///other")
+
+    class RoutingSession(Session):
+        def get_bind(self, mapper=None, clause=None):
+            return engine if ROUTES_TO_PRIMARY[request.param](self, clause) else replica
+
+    yield sessionmaker(class_=RoutingSession)
+    replica.dispose()
+
+
+def test_a_worker_uses_the_bind_of_a_write(shop, routing_sessions):
+    check_all_or_nothing(shop, routing_sessions, lambda given: given)
+
+
+def test_enqueue_and_deliver_use_the_bind_of_a_write(shop, routing_sessions):
+    queue, event_ids = Queue(shop.queue, routing_sessions), []
+    queue.on("placed")(lambda event, session: event_ids.append(enqueue(session, "invoice", 1, "issued", {})))
+    with routing_sessions.begin() as session:
+        event_ids.append(enqueue(session, "order", 1, "placed", {}))
+        queue.deliver(session, "order", 1, "placed", {})
+    assert [stored_events(shop, event_id) for event_id in event_ids] == [1, 1]
+
+
+@pytest.mark.parametrize("end", ["close", "savepoint", "commit", "rollback"])
+def test_a_session_that_closes_names_the_event_that_it_drops(shop, engine, caplog, end):
+    with Session(engine) as session:
+        session.add(Effect(name="a repository commits"))
+        session.commit()
+        event_id = enqueue(session, "order", 1, "placed", {})
+        if end == "savepoint":
+            session.begin_nested().commit()
+        elif end != "close":
+            getattr(session, end)()
+    assert stored_events(shop, event_id) == (end == "commit")
+    assert [record.levelname for record in caplog.records] == ["WARNING"] * (end in ("close", "savepoint"))
+    assert all(str(event_id) in message for message in caplog.messages)
+
+
+async def test_an_async_session_names_the_event_that_it_drops(caplog):
+    engine = create_async_engine("postgresql+psycopg://")
+    async with async_sessionmaker(engine)() as session:
+        event_id = await aenqueue(session, "order", 1, "placed", {})
+    await engine.dispose()
+    assert str(event_id) in caplog.text
+
+
+def test_a_session_in_the_transaction_of_a_connection_drops_no_event(shop, engine, caplog):
+    with engine.begin() as connection, Session(connection) as session:
+        event_id = enqueue(session, "order", 1, "placed", {})
+    assert (stored_events(shop, event_id), caplog.messages) == (1, [])
+
+
+@pytest.mark.parametrize("way", ["call", "configure"])
+@pytest.mark.parametrize("tenant_has", ["schemas", "a search_path", "a database", "the usual engine"])
+def test_the_engine_that_a_hook_chooses_is_not_ignored(shop, engine, way, tenant_has):
+    tenant = {
+        "schemas": engine.execution_options(schema_translate_map={None: "tenant"}),
+        "a search_path": create_engine(engine.url, connect_args={"options": "-c search_path=tenant"}),
+        "a database": create_engine("postgresql+psycopg:///other"),
+        "the usual engine": engine,
+    }[tenant_has]
+    sessions = scoped_session(sessionmaker(engine))
+    queue = Queue(shop.queue, sessions)
+
+    @queue.around
+    @contextmanager
+    def as_tenant(event):
+        sessions(bind=tenant) if way == "call" else sessions.configure(bind=tenant)
+        try:
+            yield
+        finally:
+            sessions.remove()
+            sessions.configure(bind=engine)
+
+    queue.on("placed")(lambda event, session: sessions.add(Effect(name="1")))
+    shop.put("1")
+    shop.work(queue)
+    if tenant is engine:
+        assert (shop.effects(), shop.errors()) == (["1"], {})
+    else:
+        assert shop.effects() == []
+        assert "choose the tenant in the handler" in shop.errors()["1"]
+
+
+def test_the_info_of_a_hook_reaches_the_session_of_its_handler(shop, engine):
+    sessions = scoped_session(sessionmaker(engine))
+    queue = Queue(shop.queue, sessions)
+
+    @queue.around
+    @contextmanager
+    def as_tenant(event):
+        if event.aggregate_id != "public":
+            sessions.info["tenant"] = event.aggregate_id
+        yield
+        sessions.remove()
+
+    queue.on("placed")(lambda event, session: session.add(Effect(name=session.info.get("tenant", "public"))))
+    shop.put("acme", "public")
+    shop.work(queue)
+    assert shop.effects() == ["acme", "public"]
+
+
+def test_an_engine_in_place_of_sessions_is_named_and_spends_no_attempt(shop, engine):
+    queue = Queue(shop.queue, engine)
+    queue.on("placed")(lambda event, session: None)
+    shop.put("1")
+    with pytest.raises(Exception, match="sessionmaker"):
+        shop.work(queue)
+    with Session(engine) as session, pytest.raises(Exception, match="sessionmaker"):
+        queue.deliver(session, "order", 2, "placed", {})
+    assert shop.errors() == {}
+
+
+def test_a_function_can_make_the_sessions(shop, engine):
+    check_all_or_nothing(shop, lambda: Session(engine), lambda given: given)
+
+
+def test_copy_uses_the_connection_of_the_driver_in_a_worker_and_in_a_test(shop, engine):
+    queue = Queue(shop.queue, sessionmaker(engine))
+
+    @queue.on("placed")
+    def handle(event, session):
+        with session.connection().connection.driver_connection.cursor().copy("COPY effects FROM STDIN") as copy:
+            copy.write_row([event.aggregate_id])
+        if event.aggregate_id == "fails":
+            raise ValueError
+
+    with Session(engine) as session:
+        queue.deliver(session, "order", "test", "placed", {})
+        assert session.scalars(select(Effect.name)).all() == ["test"]
+    shop.put("fails", "works")
+    shop.work(queue)
+    assert (shop.effects(), list(shop.errors())) == (["works"], ["fails"])
+
+
+def test_copy_uses_the_connection_of_asyncpg(shop):
+    pytest.importorskip("asyncpg")
+    queue = AsyncQueue(shop.queue, async_sessionmaker(create_async_engine("postgresql+asyncpg://")))
+
+    @queue.on("placed")
+    async def handle(event, session):
+        pooled = await (await session.connection()).get_raw_connection()
+        await pooled.driver_connection.copy_records_to_table("effects", records=[[event.aggregate_id]])
+        if event.aggregate_id == "fails":
+            raise ValueError
+
+    shop.put("fails", "works")
+    shop.work(queue)
+    assert (shop.effects(), list(shop.errors())) == (["works"], ["fails"])
+
+
+STRAY = text("INSERT INTO effects VALUES ('stray')")
+LATE_USES = {
+    "session": lambda session, connection, transaction: (session.execute(STRAY), session.commit()),
+    "session's connection": lambda session, connection, transaction: session.connection().execute(STRAY),
+    "connection": lambda session, connection, transaction: connection.execute(STRAY),
+    "rollback": lambda session, connection, transaction: connection.rollback(),
+    "close": lambda session, connection, transaction: connection.close(),
+    "transaction": lambda session, connection, transaction: transaction.connection.execute(STRAY),
+}
+
+
+@pytest.mark.parametrize("use", LATE_USES)
+def test_what_a_handler_keeps_does_not_reach_the_next_event(shop, engine, use):
+    """A thread of an executor does not inherit the handler's context variables."""
+    queue, kept = Queue(shop.queue, sessionmaker(engine)), []
+
+    @queue.on("placed")
+    def handle(event, session):
+        session.add(Effect(name=event.aggregate_id))
+        session.flush()
+        if kept:
+            with ThreadPoolExecutor() as executor:
+                executor.submit(LATE_USES[use], *kept)
+        kept[:] = session, session.connection(), session.connection().get_transaction()
+
+    shop.put("1", "2")
+    shop.work(queue)
+    assert (shop.effects(), shop.errors()) == (["1", "2"], {})
+
+
+def test_the_commit_of_a_kept_session_does_not_count_for_the_next_event(shop, engine):
+    queue, kept = Queue(shop.queue, sessionmaker(engine)), []
+
+    @queue.on("placed")
+    def handle(event, session):
+        if kept:
+            with session:
+                session.execute(STRAY)
+                kept[0].commit()
+        kept.append(session)
+
+    shop.put("1", "2")
+    shop.work(queue)
+    assert (shop.effects(), len(shop.errors())) == ([], 1)
+
+
+def test_a_spy_sees_the_calls_of_the_handler(shop, engine):
+    queue = Queue(shop.queue, sessionmaker(engine))
+
+    @queue.on("placed")
+    def handle(event, session):
+        with (
+            patch.object(session, "rollback", wraps=session.rollback) as rollback,
+            patch.object(session, "get_bind", wraps=session.get_bind),
+            patch.object(session.connection(), "execute", wraps=session.connection().execute) as execute,
+        ):
+            session.add(Effect(name=event.aggregate_id))
+            session.commit()
+            session.rollback()
+        assert (rollback.call_count, execute.call_count) == (1, 1)
+
+    shop.put("1", "2")
+    with patch.object(Session, "commit", autospec=True, side_effect=Session.commit) as commit:
+        shop.work(queue)
+    assert (shop.effects(), shop.errors(), commit.call_count) == (["1", "2"], {}, 2)
+
+
+def test_a_rollback_right_after_a_commit_undoes_nothing(shop, engine):
+    queue = Queue(shop.queue, sessionmaker(engine))
+
+    @queue.on("placed")
+    def handle(event, session):
+        session.add(Effect(name=event.aggregate_id))
+        session.commit()
+        if event.aggregate_id == "writes between":
+            session.execute(text("WITH late AS (INSERT INTO effects VALUES ('between')) SELECT"))
+        session.rollback()
+
+    shop.put("commits", "writes between")
+    shop.work(queue)
+    assert shop.effects() == ["commits"]
+    assert "transaction has ended" in shop.errors()["writes between"]

@@ -1,11 +1,13 @@
-"""A table of SQLModel as a payload."""
+"""A table of SQLModel as a payload, and its session in a handler."""
 
 from typing import ClassVar
 
 import psycopg
+import pytest
 from pydantic import BaseModel
+from sqlalchemy.orm import sessionmaker
 
-from pg_outbox import Event
+from pg_outbox import Event, sqlalchemy
 from pg_outbox.psycopg import Queue, enqueue
 
 
@@ -57,3 +59,27 @@ def test_a_row_that_a_commit_has_expired_keeps_its_fields():
         stored = connection.execute("SELECT payload FROM outbox.events WHERE event_id = %s", [event_id]).fetchone()
         connection.rollback()
     assert stored == ({"total": 99},)
+
+
+def test_a_handler_gets_the_session_of_sqlmodel(shop):
+    sqlmodel = pytest.importorskip("sqlmodel")
+
+    class Effect(sqlmodel.SQLModel, table=True):
+        __tablename__ = "effects"
+        name: str = sqlmodel.Field(primary_key=True)
+
+    engine = sqlmodel.create_engine("postgresql+psycopg://")
+    queue = sqlalchemy.Queue(shop.queue, sessionmaker(engine, class_=sqlmodel.Session))
+
+    @queue.on("placed")
+    def handle(event, session):
+        row = Effect(name=event.aggregate_id)
+        session.add(row)
+        session.commit()
+        session.refresh(row)
+        assert row in session.exec(sqlmodel.select(Effect)).all()
+        assert row.name != "fails"
+
+    shop.put("fails", "works")
+    shop.work(queue)
+    assert (shop.effects(), list(shop.errors())) == (["works"], ["fails"])

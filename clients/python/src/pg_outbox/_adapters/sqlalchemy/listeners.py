@@ -1,0 +1,88 @@
+"""Holds a session's listeners of after_commit back until the real commit, and then shows them each of the handler's.
+
+An application's listeners of before_commit leave notes for those of after_commit, in `session.info` or in attributes of
+the session. The handler's next commit() can replace these notes, and each commit() expires the rows in them.
+"""
+
+from collections.abc import Callable
+from itertools import zip_longest
+from typing import Any, NamedTuple
+
+from sqlalchemy.orm import InstanceState, Session
+
+_ATTRIBUTES_OF_SQLALCHEMY = frozenset(dir(Session()))
+_MISSING = object()
+
+# The key says whether a note is in `session.info`, and has its name.
+Notes = dict[tuple[bool, Any], object]
+
+
+class _Commit(NamedTuple):
+    notes: Notes
+    rows: list[tuple[InstanceState[Any], dict[str, Any]]]
+
+    def restore_rows(self) -> None:
+        for state, values in self.rows:
+            state.dict.update(values)
+
+    def has_all_notes_of(self, earlier: "_Commit") -> bool:
+        return all(self.notes.get(key, _MISSING) is value for key, value in earlier.notes.items())
+
+
+class HeldListeners:
+    """Stands in for the listeners of after_commit on one session."""
+
+    def __init__(self, session: Session, on_commit: Callable[[], None]) -> None:
+        """`on_commit` learns at once of each commit that is not a savepoint's."""
+        dispatch: Any = session.dispatch
+        self._listeners = dispatch.after_commit.for_modify(dispatch)
+        self._session = session
+        self._on_commit = on_commit
+        self._commits: list[_Commit] = []
+        self._has_expired_rows = False
+        dispatch.after_commit = self
+
+    def __call__(self, session: Session) -> None:
+        """SQLAlchemy calls it at each commit, also of a savepoint, before it expires the rows."""
+        rows = []
+        if not session.in_nested_transaction():
+            self._on_commit()
+            self._has_expired_rows |= session.expire_on_commit
+            if self._has_expired_rows:
+                rows = [(state, dict(state.dict)) for state in session.identity_map.all_states() if not state.expired]
+        self._commits.append(_Commit(self._notes(), rows))
+
+    def __getattr__(self, name: str) -> Any:
+        """A handler can add and remove listeners."""
+        return getattr(self._listeners, name)
+
+    def run(self) -> None:
+        """Calls the listeners for the last commit, and for each earlier one whose notes were replaced.
+
+        A note that only grew, such as a list, has the rows of several commits. Another call would repeat those.
+        """
+        commits, self._commits = self._commits, []
+        shown: Notes = {key: _MISSING for commit in commits for key in commit.notes}
+        for commit in commits:
+            commit.restore_rows()
+        for commit, following in zip_longest(commits, commits[1:]):
+            if following is None or not following.has_all_notes_of(commit):
+                commit.restore_rows()
+                self._replace_notes(shown, commit.notes)
+                shown = commit.notes
+                self._listeners(self._session)
+
+    def _notes(self) -> Notes:
+        attributes = vars(self._session)
+        notes: Notes = {(False, name): attributes[name] for name in attributes.keys() - _ATTRIBUTES_OF_SQLALCHEMY}
+        return notes | {(True, name): value for name, value in self._session.info.items()}
+
+    def _replace_notes(self, old: Notes, new: Notes) -> None:
+        """A note that both have stays as the listeners have left it."""
+        for key in old.keys() | new.keys():
+            is_info, name = key
+            store = self._session.info if is_info else vars(self._session)
+            if key not in new:
+                store.pop(name, None)
+            elif old.get(key, _MISSING) is not new[key]:
+                store[name] = new[key]

@@ -1,0 +1,200 @@
+"""The listeners of a session see in a handler what they see in a request that runs the same code."""
+
+import pytest
+from sqlalchemy import create_engine, event, insert
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+from sqlalchemy.orm import Session, sessionmaker
+from sqlalchemy_models import Effect
+
+from pg_outbox.sqlalchemy import AsyncQueue, Queue
+
+
+def names(rows):
+    return sorted(row.name for row in rows)
+
+
+def one_commit(session):
+    row = Effect(name="a")
+    session.add(row)
+    session.commit()
+    session.refresh(row)
+
+
+def two_commits(session):
+    for name in "ab":
+        session.add(Effect(name=name))
+        session.commit()
+
+
+def a_changed_row(session):
+    row = Effect(name="a")
+    session.add(row)
+    session.commit()
+    row.name = "b"
+    session.add(Effect(name="c"))
+    session.commit()
+
+
+def a_savepoint(session):
+    with session.begin_nested():
+        session.add(Effect(name="a"))
+    session.add(Effect(name="b"))
+    session.commit()
+
+
+def a_closed_session(session):
+    with session:
+        two_commits(session)
+
+
+def a_rollback_at_the_end(session):
+    try:
+        two_commits(session)
+    finally:
+        session.rollback()
+
+
+def no_commit(session):
+    session.add(Effect(name="a"))
+
+
+def a_row_after_the_commit(session):
+    one_commit(session)
+    session.add(Effect(name="b"))
+
+
+COMMITTING = [one_commit, two_commits, a_changed_row, a_savepoint, a_closed_session, a_rollback_at_the_end]
+UNFINISHED = [no_commit, a_row_after_the_commit]
+
+
+def in_an_attribute(sessions, seen):
+    """A well-known tutorial fills its search index like this."""
+
+    @event.listens_for(sessions, "before_commit")
+    def collect(session):
+        session._changes = {"add": list(session.new)}
+
+    @event.listens_for(sessions, "after_commit")
+    def announce(session):
+        seen.append(names(session._changes["add"]))
+        session._changes = None
+
+
+def in_info(sessions, seen):
+    event.listen(sessions, "before_commit", lambda session: session.info.update(rows=list(session.new)))
+    event.listen(sessions, "after_commit", lambda session: seen.append(names(session.info.pop("rows"))))
+
+
+def growing_in_info(sessions, seen):
+    @event.listens_for(sessions, "after_flush")
+    def collect(session, context):
+        session.info.setdefault("names", []).extend(names(session.new))
+
+    event.listen(sessions, "after_commit", lambda session: seen.extend(session.info.pop("names")))
+
+
+def in_a_variable(sessions, seen):
+    rows = []
+
+    @event.listens_for(sessions, "before_commit")
+    def collect(session):
+        rows[:] = session.new
+
+    event.listen(sessions, "after_commit", lambda session: seen.append(names(rows)))
+
+
+def each_call(sessions, seen):
+    for name in "before_commit", "before_flush", "after_flush", "after_commit", "after_rollback":
+        event.listen(sessions, name, lambda *_, name=name: seen.append(name))
+
+
+def compare(shop, engine, listen, work):
+    sessions, seen = sessionmaker(engine), []
+    listen(sessions, seen)
+    with sessions() as session:
+        work(session)
+        if work in UNFINISHED:
+            session.commit()
+    in_request = seen.copy(), shop.effects()
+    seen.clear()
+    shop.connection.execute("DELETE FROM effects")
+
+    queue = Queue(shop.queue, sessions)
+    queue.on("placed")(lambda event, session: work(session))
+    shop.put("1")
+    shop.work(queue)
+    assert seen
+    assert (seen, shop.effects()) == in_request
+
+
+@pytest.fixture
+def engine():
+    engine = create_engine("postgresql+psycopg://")
+    yield engine
+    engine.dispose()
+
+
+@pytest.mark.parametrize("work", COMMITTING + UNFINISHED)
+@pytest.mark.parametrize("listen", [in_an_attribute, in_info, growing_in_info])
+def test_listeners_that_keep_their_rows_on_the_session(shop, engine, listen, work):
+    compare(shop, engine, listen, work)
+
+
+@pytest.mark.parametrize("work", [no_commit, one_commit])
+@pytest.mark.parametrize("listen", [in_a_variable, each_call])
+def test_any_listener_of_a_single_commit(shop, engine, listen, work):
+    compare(shop, engine, listen, work)
+
+
+@pytest.mark.parametrize("bind_of", [lambda session: session.bind, lambda session: session.get_bind()])
+def test_a_listener_can_open_a_session_of_its_own(shop, engine, bind_of):
+    def listen(sessions, seen):
+        @event.listens_for(sessions, "after_commit")
+        def audit(session):
+            with Session(bind_of(session)) as own, own.begin():
+                own.add(Effect(name="audit"))
+            seen.append(shop.effects())
+
+    compare(shop, engine, listen, one_commit)
+
+
+def test_the_listeners_of_an_async_session(shop):
+    class Listened(Session):
+        pass
+
+    seen, engine = [], create_async_engine("postgresql+psycopg://")
+    in_info(Listened, seen)
+    queue = AsyncQueue(shop.queue, async_sessionmaker(engine, sync_session_class=Listened))
+
+    @queue.on("placed")
+    async def handle(event, session):
+        await session.run_sync(two_commits)
+
+    shop.put("1")
+    shop.work(queue)
+    assert seen == [["a"], ["b"]]
+
+
+def test_a_listener_reads_the_rows_of_a_tenant(shop, engine):
+    shop.connection.execute(f"CREATE SCHEMA {shop.queue} CREATE TABLE effects (name text)")
+
+    def work(session):
+        session.connection(execution_options={"schema_translate_map": {None: shop.queue}})
+        session.add(Effect(name="a"))
+        session.commit()
+
+    compare(shop, engine, in_info, work)
+
+
+def test_a_write_to_another_database_after_the_last_commit_is_kept(shop, engine, other_database):
+    queue, other = Queue(shop.queue, sessionmaker(engine)), create_engine("postgresql+psycopg:///other")
+
+    @queue.on("placed")
+    def handle(event, session):
+        session.commit()
+        session.connection(bind_arguments={"bind": other}).execute(insert(Effect).values(name="other"))
+
+    shop.put("1")
+    shop.work(queue)
+    other.dispose()
+    assert other_database.execute("SELECT name FROM effects").fetchall() == [("other",)]

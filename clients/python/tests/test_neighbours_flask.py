@@ -1,0 +1,147 @@
+"""A worker beside the real Flask-SQLAlchemy."""
+
+import asyncio
+import threading
+
+import pytest
+from flask import Flask
+from flask_sqlalchemy import SQLAlchemy
+from flask_sqlalchemy.track_modifications import models_committed
+
+from pg_outbox import Worker
+from pg_outbox.sqlalchemy import Queue, enqueue
+
+db = SQLAlchemy()
+
+
+class Effect(db.Model):
+    __tablename__ = "effects"
+    name = db.Column(db.Text, primary_key=True)
+
+
+@pytest.fixture
+def app():
+    app = Flask(__name__)
+    app.config.update(SQLALCHEMY_DATABASE_URI="postgresql+psycopg://", SQLALCHEMY_TRACK_MODIFICATIONS=True)
+    db.init_app(app)
+    yield app
+    with app.app_context():
+        db.engine.dispose()
+
+
+@pytest.fixture
+def queue(shop, app):
+    with app.app_context():
+        queue = Queue(shop.queue, db.session)
+    queue.around(lambda event: app.app_context(), include_commit=True)
+    return queue
+
+
+def save(name):
+    db.session.add(Effect(name=name))
+    db.session.commit()
+    if name == "fails":
+        raise ValueError
+
+
+def work_side_by_side(queue):
+    async def run():
+        async with Worker(queue, concurrency=2, until_idle=True) as worker:
+            await worker.wait()
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("names", [["a"], ["a", "b"]])
+def test_models_committed_has_the_rows_of_a_request(shop, app, queue, names):
+    seen = []
+
+    def receive(sender, changes):
+        seen.extend((row.name, operation, row.name in shop.effects()) for row, operation in changes)
+
+    def work():
+        for name in names:
+            save(name)
+        return ""
+
+    app.post("/")(work)
+    queue.on("placed")(lambda event, session: work())
+    queue.on("paid")(lambda event, session: save("fails"))
+    with models_committed.connected_to(receive, app):
+        app.test_client().post("/")
+        in_request = seen.copy()
+        seen.clear()
+        shop.connection.execute("DELETE FROM effects")
+        shop.connection.execute("SELECT outbox.put_message(%s, 'order', 'fails', 'paid', '{}')", [shop.queue])
+        shop.put("1")
+        shop.work(queue)
+    assert seen == in_request == [(name, "insert", True) for name in names]
+
+
+def test_each_handler_has_a_session_of_its_own(shop, app, queue):
+    both = threading.Barrier(2, timeout=60)
+
+    @queue.on("placed")
+    def handle(event, session):
+        both.wait()
+        save(event.aggregate_id)
+
+    shop.put("fails", "works")
+    with app.app_context():
+        work_side_by_side(queue)
+    assert (shop.effects(), list(shop.errors())) == (["works"], ["fails"])
+
+
+def test_handlers_that_share_a_context_are_told_the_remedy(shop, app):
+    both = threading.Barrier(2, timeout=60)
+    with app.app_context():
+        queue = Queue(shop.queue, db.session)
+
+        @queue.on("placed")
+        def handle(event, session):
+            both.wait()
+            shared = db.session()
+            both.wait()
+            try:
+                shared.add(Effect(name=event.aggregate_id))
+            finally:
+                both.wait()
+
+        shop.put("1", "2")
+        work_side_by_side(queue)
+    ((failed, error),) = shop.errors().items()
+    assert "app_context()" in error
+    assert sorted([failed, *shop.effects()]) == ["1", "2"]
+
+
+@pytest.mark.parametrize("mistake", ["no engine", "no hook"])
+def test_a_worker_without_a_context_says_so_and_spends_no_attempt(shop, app, mistake):
+    if mistake == "no engine":
+        queue = Queue(shop.queue, db.session)
+        queue.around(lambda event: app.app_context())
+    else:
+        with app.app_context():
+            queue = Queue(shop.queue, db.session)
+    queue.on("placed")(lambda event, session: save("a"))
+    shop.put("1")
+    with pytest.raises(Exception, match=r"With Flask.*app\.app_context\(\)"):
+        shop.work(queue)
+    assert (shop.effects(), shop.errors()) == ([], {})
+
+
+def test_deliver_stays_in_the_transaction_of_the_test(shop, app, queue):
+    queue.on("placed")(lambda event, session: save(event.aggregate_id))
+    with app.app_context():
+        for name in "ab":
+            queue.deliver(db.session, "order", name, "placed", {})
+        assert sorted(effect.name for effect in Effect.query) == ["a", "b"]
+    assert shop.effects() == []
+
+
+def test_the_end_of_a_request_names_an_event_that_it_drops(shop, app, caplog):
+    @app.post("/")
+    def place():
+        save("a")
+        return str(enqueue(db.session, "order", 1, "placed", {}))
+
+    assert app.test_client().post("/").text in caplog.text
