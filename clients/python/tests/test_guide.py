@@ -1,0 +1,81 @@
+"""The hooks of docs/python.md work as printed."""
+
+import os
+import re
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+from types import SimpleNamespace
+
+from django.db import connections, transaction
+
+from pg_outbox.django import Queue
+
+GUIDE = (Path(__file__).parents[3] / "docs/python.md").read_text()
+
+# What the page expects a Flask application to have, and a receiver that prints what is committed.
+MODELS = """
+from flask import Flask
+from flask_sqlalchemy import SQLAlchemy
+from flask_sqlalchemy.track_modifications import models_committed
+
+Flask.default_config = {**Flask.default_config, "SQLALCHEMY_TRACK_MODIFICATIONS": True}
+db = SQLAlchemy()
+
+class Invoice(db.Model):
+    order_id = db.Column(db.Integer, primary_key=True)
+    total = db.Column(db.Text)
+
+@models_committed.connect
+def announce(app, changes):
+    print([(row.order_id, operation) for row, operation in changes])
+"""
+
+
+def printed(word):
+    (block,) = [block for block in re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL) if word in block]
+    return block
+
+
+def test_the_flask_application_handles_an_event_and_sends_its_signal(shop, tmp_path):
+    (tmp_path / "models.py").write_text(MODELS)
+    (tmp_path / "app.py").write_text(printed("# app.py").replace('Queue("billing"', f'Queue("{shop.queue}"'))
+    shop.connection.execute(f"CREATE SCHEMA {shop.queue} CREATE TABLE invoice (order_id integer, total text)")
+    shop.put("42", payload={"total": "99.50"})
+
+    (arguments,) = re.findall(r"`pg-outbox (app:.*?)`", GUIDE)
+    command = [sys.executable, "-m", "pg_outbox", *arguments.split(), "--until-idle"]
+    variables = {"DATABASE_URL": "postgresql+psycopg://", "PGOPTIONS": f"-c search_path={shop.queue}"}
+    worker = subprocess.run(command, cwd=tmp_path, env=os.environ | variables, capture_output=True, text=True)
+
+    assert (worker.returncode, worker.stderr, worker.stdout) == (0, "", "[(42, 'insert')]\n")
+    assert shop.connection.execute(f"TABLE {shop.queue}.invoice").fetchall() == [(42, "99.50")]
+
+
+@contextmanager
+def schema_context(name):
+    """It stands in for that of django-tenants, which conda-forge lacks."""
+    connections["tenants"].set_schema(name)
+    try:
+        yield
+    finally:
+        connections["tenants"].set_schema_to_public()
+
+
+def test_a_handler_and_its_callback_have_the_tenant_of_their_event(shop, monkeypatch, django_db_blocker):
+    monkeypatch.setitem(sys.modules, "django_tenants.utils", SimpleNamespace(schema_context=schema_context))
+    billing, seen = Queue(shop.queue, using="tenants"), []
+    exec(printed("django_tenants"), {"billing": billing})
+
+    @billing.on("placed")
+    def handle(event):
+        seen.append(connections["tenants"].schema_name)
+        transaction.on_commit(lambda: seen.append(connections["tenants"].schema_name), using="tenants")
+
+    put = "SELECT outbox.put_message(%s, 'order', '1', 'placed', '{}', headers => %s)"
+    for tenant in "acme", "globex":
+        shop.connection.execute(put, [shop.queue, f'{{"tenant": "{tenant}"}}'])
+    with django_db_blocker.unblock():
+        shop.work(billing)
+    assert seen == ["acme", "acme", "globex", "globex"]
