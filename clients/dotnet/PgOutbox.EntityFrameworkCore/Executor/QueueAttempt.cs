@@ -10,9 +10,9 @@ namespace PgOutbox;
 internal sealed class QueueAttempt(
     QueueDefinition queue, ControlConnection control, QueueLog log, QueueMessage[] messages)
 {
-    private static readonly TimeSpan WatchInterval = TimeSpan.FromSeconds(2);
     private static readonly TimeSpan Grace = TimeSpan.FromSeconds(1);
-    private static readonly TimeSpan Slow = TimeSpan.FromMinutes(1);
+
+    private readonly Watchdog watchdog = new(queue.Options.Timeout, () => log.Slow(messages[0]));
 
     // What uses the connection: first take(), and then the handler and the commit.
     private Task work = Task.CompletedTask;
@@ -22,10 +22,10 @@ internal sealed class QueueAttempt(
     public bool HasBegun => seal is not null;
 
     // Whether a stop has given up on the handler. That is not the message's failure either.
-    public bool IsStopped { get; private set; }
+    public bool IsStopped => watchdog.IsStopped;
 
     // Whether the handler still ran at its timeout, or when the server had ended its transaction.
-    public bool HasHung { get; private set; }
+    public bool HasHung => watchdog.HasHung;
 
     // Returns false if a message was no longer there. When it throws, its transaction has ended, if the server
     // can be reached. The first token cancels the wait for a connection, and the second gives up on the handler.
@@ -68,7 +68,8 @@ internal sealed class QueueAttempt(
         seal = new Seal(queue, connection, transaction, log.EventOutside);
         // A handler may block its thread before its first await.
         work = Task.Run(HandleAsync, CancellationToken.None);
-        await WatchAsync(transaction, connection.Services.GetService<TimeProvider>() ?? TimeProvider.System, aborting);
+        var clock = connection.Services.GetService<TimeProvider>() ?? TimeProvider.System;
+        await watchdog.WatchAsync(work, transaction, clock, aborting);
         await work;
 
         async Task HandleAsync()
@@ -76,48 +77,6 @@ internal sealed class QueueAttempt(
             await seal.RunAsync(() => queue.Handle(connection, messages, handling), handling);
             await transaction.CommitAsync(handling);
         }
-    }
-
-    // Returns when the work has ended, and throws if it must be given up.
-    private async Task WatchAsync(MessageTransaction transaction, TimeProvider clock, CancellationToken aborting)
-    {
-        var began = clock.GetTimestamp();
-        var timeout = queue.Options.Timeout ?? TimeSpan.MaxValue;
-        var isLogged = false;
-        var isLost = Task.FromResult(false);
-        while (!await EndsWithinAsync(timeout - clock.GetElapsedTime(began), aborting))
-        {
-            var age = clock.GetElapsedTime(began);
-            if (age >= timeout)
-            {
-                HasHung = true;
-                throw new TimeoutException($"The handler has not ended within its timeout of {timeout}.");
-            }
-            if (age >= Slow && queue.Options.Timeout is null && !isLogged)
-            {
-                isLogged = true;
-                log.Slow(messages[0]);
-            }
-            // The answer is read an interval later. So a handler that is about to throw keeps its own error.
-            if (isLost.IsCompleted)
-            {
-                HasHung = await isLost;
-                isLost = HasHung
-                    ? throw new InvalidOperationException("The handler still runs, but its transaction has ended.")
-                    : transaction.IsLostAsync();
-            }
-        }
-    }
-
-    private async Task<bool> EndsWithinAsync(TimeSpan left, CancellationToken aborting)
-    {
-        await Quietly(work.WaitAsync(TimeSpan.FromTicks(Math.Clamp(left.Ticks, 0, WatchInterval.Ticks)), aborting));
-        if (work.IsCompleted)
-        {
-            return true;
-        }
-        IsStopped = aborting.IsCancellationRequested;
-        return IsStopped ? throw new OperationCanceledException(aborting) : false;
     }
 
     private async Task AbortAsync(

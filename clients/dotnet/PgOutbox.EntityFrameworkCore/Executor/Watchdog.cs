@@ -1,0 +1,56 @@
+namespace PgOutbox;
+
+// Decides when an attempt gives up on its handler: at the timeout, at a stop, or when its transaction is lost.
+internal sealed class Watchdog(TimeSpan? chosenTimeout, Action logSlow)
+{
+    private static readonly TimeSpan WatchInterval = TimeSpan.FromSeconds(2);
+    private static readonly TimeSpan Slow = TimeSpan.FromMinutes(1);
+
+    public bool IsStopped { get; private set; }
+
+    public bool HasHung { get; private set; }
+
+    // Returns when the work has ended, and throws if it must be given up.
+    public async Task WatchAsync(
+        Task work, MessageTransaction transaction, TimeProvider clock, CancellationToken aborting)
+    {
+        var began = clock.GetTimestamp();
+        var timeout = chosenTimeout ?? TimeSpan.MaxValue;
+        var isLogged = false;
+        var isLost = Task.FromResult(false);
+        while (!await EndsWithinAsync(work, timeout - clock.GetElapsedTime(began), aborting))
+        {
+            var age = clock.GetElapsedTime(began);
+            if (age >= timeout)
+            {
+                HasHung = true;
+                throw new TimeoutException($"The handler has not ended within its timeout of {timeout}.");
+            }
+            if (age >= Slow && chosenTimeout is null && !isLogged)
+            {
+                isLogged = true;
+                logSlow();
+            }
+            // The answer is read an interval later. So a handler that is about to throw keeps its own error.
+            if (isLost.IsCompleted)
+            {
+                HasHung = await isLost;
+                isLost = HasHung
+                    ? throw new InvalidOperationException("The handler still runs, but its transaction has ended.")
+                    : transaction.IsLostAsync();
+            }
+        }
+    }
+
+    private async Task<bool> EndsWithinAsync(Task work, TimeSpan left, CancellationToken aborting)
+    {
+        await work.WaitAsync(TimeSpan.FromTicks(Math.Clamp(left.Ticks, 0, WatchInterval.Ticks)), aborting)
+            .ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+        if (work.IsCompleted)
+        {
+            return true;
+        }
+        IsStopped = aborting.IsCancellationRequested;
+        return IsStopped ? throw new OperationCanceledException(aborting) : false;
+    }
+}
