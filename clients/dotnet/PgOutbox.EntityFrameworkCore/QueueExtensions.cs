@@ -141,7 +141,7 @@ public static class QueueExtensions
         var log = new QueueLog(queue, services.GetRequiredService<ILoggerFactory>());
         await using var control = new ControlConnection(definition, scopes);
         var receiver = new QueueReceiver(definition, control, log, isTest: true);
-        var slot = new Slot(definition, scopes, receiver, log, poller: null);
+        var slot = new Slot(definition, scopes, control, new GiveBacks(receiver, log, poller: null), log, isTest: true);
         var handled = 0;
         while (await receiver.ReceiveAsync(slots: 1, cancellationToken) is [var batch])
         {

@@ -11,7 +11,12 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
         "Queue {Queue}: attempt {Attempt} at event {MessageId} ({EventType} of {AggregateType} {AggregateId})";
 
     private readonly ILogger log = logs.CreateLogger($"PgOutbox.{queue}");
+    private readonly RepeatedError beginError = new();
+    private readonly RepeatedError batchError = new();
+    private readonly RepeatedError giveBackError = new();
     private bool hasWarnedOfEventOutside;
+
+    public Exception? RecentBeginError => beginError.Recent;
 
     public void Receiving(int concurrency) => LogReceiving(queue, concurrency);
 
@@ -49,14 +54,28 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
     public void FailedOnlyTogether(QueueMessage[] messages, Exception error)
     {
         var first = messages[0];
-        LogFailedOnlyTogether(error,
-            queue, first.Attempt, first.Id, first.Type, first.AggregateType, first.AggregateId, messages.Length);
+        if (batchError.IsWorthLogging(error))
+        {
+            LogFailedOnlyTogether(error,
+                queue, first.Attempt, first.Id, first.Type, first.AggregateType, first.AggregateId, messages.Length);
+        }
     }
 
-    public void CannotBegin(Exception error) => LogCannotBegin(error, queue, error.Message);
+    public void CannotBegin(Exception error)
+    {
+        if (beginError.IsWorthLogging(error))
+        {
+            LogCannotBegin(error, queue, error.Message);
+        }
+    }
 
-    public void CannotGiveBack(QueueMessage message, Exception error) =>
-        LogCannotGiveBack(error, queue, message.Id, message.Id);
+    public void CannotGiveBack(QueueMessage message, Exception error)
+    {
+        if (giveBackError.IsWorthLogging(error))
+        {
+            LogCannotGiveBack(error, queue, message.Id, message.Id);
+        }
+    }
 
     public void Slow(QueueMessage message) =>
         LogSlow(queue, message.Attempt, message.Id, message.Type, message.AggregateType, message.AggregateId);
@@ -89,7 +108,7 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
     [LoggerMessage(5, LogLevel.Warning, "Queue {Queue} could not begin a message, and gives it back untried. {Reason}")]
     private partial void LogCannotBegin(Exception error, string queue, string reason);
 
-    [LoggerMessage(6, LogLevel.Warning, "Queue {Queue} could not give back event {MessageId}. It returns by itself.")]
+    [LoggerMessage(6, LogLevel.Warning, "Queue {Queue} could not give back event {MessageId}, and keeps trying.")]
     private partial void LogCannotGiveBack(Exception error, string queue, Guid messageId, Guid EventId);
 
     [LoggerMessage(7, LogLevel.Warning,

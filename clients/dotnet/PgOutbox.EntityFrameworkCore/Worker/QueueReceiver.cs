@@ -16,8 +16,6 @@ internal sealed class QueueReceiver(QueueDefinition queue, ControlConnection con
 
     private bool canReceiveMany;
 
-    public ControlConnection Control => control;
-
     // Returns at most one batch for each slot.
     public async Task<List<Batch>> ReceiveAsync(int slots, CancellationToken token)
     {

@@ -10,7 +10,6 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
 
     private readonly Poller poller = new(queue.Options.PollInterval);
     private readonly RepeatedError receiveError = new();
-    private volatile Slot? slot;
     private volatile bool isReceiving;
     private int running;
 
@@ -18,7 +17,7 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
 
     public HealthCheckResult Health =>
         !isReceiving ? HealthCheckResult.Unhealthy(receiveError.Recent?.Message ?? "The worker is not running.")
-        : slot?.RecentBeginError is { } error
+        : log.RecentBeginError is { } error
             ? HealthCheckResult.Degraded($"A handler could not begin: {error.Message}")
         : HealthCheckResult.Healthy();
 
@@ -27,7 +26,8 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
     {
         await using var control = new ControlConnection(queue, scopes);
         var receiver = new QueueReceiver(queue, control, log);
-        slot = new Slot(queue, scopes, receiver, log, poller);
+        var giveBacks = new GiveBacks(receiver, log, poller);
+        var retrying = giveBacks.RetryKeptAsync();
         Task? listening = null;
         while (await FreeSlotsAsync(least: 1) is var slots && !stopping.IsCancellationRequested)
         {
@@ -39,7 +39,8 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
             foreach (var batch in batches)
             {
                 Interlocked.Increment(ref running);
-                handlers.Add(Task.Run(() => HandleAsync(batch, stopping, aborting), CancellationToken.None));
+                var slot = new Slot(queue, scopes, control, giveBacks, log);
+                handlers.Add(Task.Run(() => HandleAsync(slot, batch, stopping, aborting), CancellationToken.None));
             }
             if (queue.Options.Listen)
             {
@@ -58,6 +59,8 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
         }
         isReceiving = false;
         await FreeSlotsAsync(least: queue.Options.Concurrency);
+        giveBacks.Complete();
+        await retrying;
     }
 
     // Waits for free slots, and returns their number. It resets the poller.
@@ -122,12 +125,12 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
         }
     }
 
-    private async Task HandleAsync(Batch batch, CancellationToken stopping, CancellationToken aborting)
+    private async Task HandleAsync(Slot slot, Batch batch, CancellationToken stopping, CancellationToken aborting)
     {
         poller.NoteActivity();
         try
         {
-            await slot!.HandleAsync(batch, stopping, aborting);
+            await slot.HandleAsync(batch, stopping, aborting);
         }
         finally
         {

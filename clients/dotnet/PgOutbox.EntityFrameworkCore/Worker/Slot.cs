@@ -1,22 +1,14 @@
-using System.Diagnostics;
 using Microsoft.Extensions.DependencyInjection;
 
 namespace PgOutbox;
 
-// Makes the attempts at a batch, and decides what becomes of its messages after a failure.
-// Without a poller it serves a test: it logs no failure, but throws the first one.
+// Makes the attempts at one batch, one at a time, and decides what becomes of its messages after a failure.
+// In a test it logs no failure, but throws the first one.
 internal sealed class Slot(
-    QueueDefinition queue, IServiceScopeFactory scopes, QueueReceiver receiver, QueueLog log, Poller? poller)
+    QueueDefinition queue, IServiceScopeFactory scopes, ControlConnection control, GiveBacks giveBacks, QueueLog log,
+    bool isTest = false)
 {
     public static readonly TimeSpan PauseAfterTrouble = TimeSpan.FromSeconds(1);
-
-    private readonly RepeatedError beginError = new();
-    private readonly RepeatedError batchError = new();
-    private readonly RepeatedError giveBackError = new();
-
-    public Exception? RecentBeginError => beginError.Recent;
-
-    private bool IsTest => poller is null;
 
     // After "stopping", no further attempt begins. "aborting" gives up on the running one.
     public async Task HandleAsync(Batch batch, CancellationToken stopping, CancellationToken aborting)
@@ -26,12 +18,11 @@ internal sealed class Slot(
             // The parts that wait for this one would lose an attempt when their lease ends.
             if (batch.Age > QueueReceiver.Lease / 2)
             {
-                await GiveBackAsync(new(batch.RemoveAll()), stopping);
+                await giveBacks.SendAsync(new(batch.RemoveAll()));
             }
             await AttemptAsync(batch, part, stopping, aborting);
         }
-        if (batch.HalvedBy is { } error && batch.Handled == batch.Messages.Length
-            && batchError.IsWorthLogging(error))
+        if (batch.HalvedBy is { } error && batch.Handled == batch.Messages.Length)
         {
             log.FailedOnlyTogether(batch.Messages, error);
         }
@@ -43,8 +34,8 @@ internal sealed class Slot(
         using var telemetry = new QueueTelemetry(queue.Name, queue.HasBatches, part);
         // A message that waits for a connection must be given back before its lease ends, or it loses an attempt.
         using var beginning = CancellationTokenSource.CreateLinkedTokenSource(stopping);
-        beginning.CancelAfter(IsTest ? Timeout.InfiniteTimeSpan : QueueReceiver.Lease / 2);
-        var attempt = new QueueAttempt(queue, receiver.Control, log, part);
+        beginning.CancelAfter(isTest ? Timeout.InfiniteTimeSpan : QueueReceiver.Lease / 2);
+        var attempt = new QueueAttempt(queue, control, log, part);
         try
         {
             if (await attempt.RunAsync(scopes, beginning.Token, aborting))
@@ -55,7 +46,7 @@ internal sealed class Slot(
             }
             else
             {
-                await GiveBackAsync(AfterRefusal(batch, part), stopping);
+                await giveBacks.SendAsync(AfterRefusal(batch, part));
             }
         }
         catch (Exception error)
@@ -63,8 +54,8 @@ internal sealed class Slot(
             var giveBack = attempt.HasBegun && !attempt.IsStopped
                 ? AfterFailure(batch, part, new Failure(error), attempt.HasHung, telemetry)
                 : AfterNoTry(batch, part, error, isStop: attempt.IsStopped || stopping.IsCancellationRequested);
-            await GiveBackAsync(giveBack, stopping);
-            if (IsTest && giveBack is not null)
+            await giveBacks.SendAsync(giveBack);
+            if (isTest && giveBack is not null)
             {
                 throw;
             }
@@ -97,71 +88,25 @@ internal sealed class Slot(
             return null;
         }
         telemetry.Record(part.Length, failure);
-        if (!IsTest)
+        if (!isTest)
         {
             log.Failed(part, failure);
         }
-        var untried = IsTest || failure.RetryAfter is not null ? batch.RemoveAll() : batch.RemoveFollowers(part);
+        var untried = isTest || failure.RetryAfter is not null ? batch.RemoveAll() : batch.RemoveFollowers(part);
         return new(untried, failure.RetryAfter) { Failed = part, Failure = failure };
     }
 
     private GiveBack AfterNoTry(Batch batch, QueueMessage[] part, Exception error, bool isStop)
     {
         QueueMessage[] untried = [.. part, .. batch.RemoveAll()];
-        if (isStop || IsTest)
+        if (isStop || isTest)
         {
             return new(untried);
         }
         var cause = error is OperationCanceledException
             ? new TimeoutException("The wait ran out. The pool may be too small, or handlers block threads.", error)
             : new Failure(error).Error;
-        if (beginError.IsWorthLogging(cause))
-        {
-            log.CannotBegin(cause);
-        }
+        log.CannotBegin(cause);
         return new(untried, PauseAfterTrouble);
-    }
-
-    // Returns after two tries, because the first may only find that the kept connection is dead. Further tries hold no
-    // slot. They end with the length of a lease, by when the messages have returned by themselves.
-    private async Task GiveBackAsync(GiveBack? giveBack, CancellationToken stopping)
-    {
-        if (giveBack is not { All: [var first, ..] }
-            || await TryGiveBackAsync(giveBack) is null
-            || await TryGiveBackAsync(giveBack) is not { } error)
-        {
-            return;
-        }
-        _ = KeepTryingAsync();
-        if (giveBackError.IsWorthLogging(error))
-        {
-            log.CannotGiveBack(first, error);
-        }
-
-        async Task KeepTryingAsync()
-        {
-            var clock = Stopwatch.StartNew();
-            do
-            {
-                await Task.Delay(PauseAfterTrouble, stopping).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
-            }
-            while (await TryGiveBackAsync(giveBack) is not null
-                && clock.Elapsed < QueueReceiver.Lease
-                && !stopping.IsCancellationRequested);
-        }
-    }
-
-    private async Task<Exception?> TryGiveBackAsync(GiveBack giveBack)
-    {
-        try
-        {
-            await receiver.GiveBackAsync(giveBack);
-            poller?.WakeAfter(giveBack.DueAfter);
-            return null;
-        }
-        catch (Exception error)
-        {
-            return error;
-        }
     }
 }
