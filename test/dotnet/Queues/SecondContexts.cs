@@ -134,6 +134,19 @@ public sealed class SecondContexts() : QueueTest("extension")
     }
 
     [Fact]
+    public async Task AnotherContextOfTheSameInterfaceIsNotCreated()
+    {
+        await Put("a/1");
+
+        await HandleDue(Record, services => services
+            .AddScoped<IDepot, Depot>()
+            .AddScoped<IDepot>(_ => throw new InvalidOperationException("There is no HttpContext.")));
+
+        Assert.Equal(["a/1"], await Effects());
+        Assert.Empty(Complaints);
+    }
+
+    [Fact]
     public async Task AFactorysContextCommitsAloneAlsoAfterAnSqlError()
     {
         await Put("a/1");

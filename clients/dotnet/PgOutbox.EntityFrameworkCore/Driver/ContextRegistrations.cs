@@ -17,6 +17,8 @@ internal sealed class ContextRegistrations
             .ToList();
         Aliases = [.. contexts
             .Where(service => service.Lifetime == ServiceLifetime.Scoped && service.ServiceType != contextType)
+            // The last registration wins. Another context may not even be constructible outside a request.
+            .Where(service => unkeyed.Last(other => other.ServiceType == service.ServiceType) == service)
             .Select(service => service.ServiceType)];
         // The contexts of a factory look like transient ones, and are separate on purpose.
         hasTransients = contexts.Any(service => service.Lifetime == ServiceLifetime.Transient)

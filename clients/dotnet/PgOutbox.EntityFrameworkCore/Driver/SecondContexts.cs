@@ -15,9 +15,7 @@ internal sealed class SecondContexts(QueueDefinition queue, QueueConnection conn
     {
         foreach (var alias in queue.Registrations.Aliases)
         {
-            // Contexts of other types can share an alias such as DbContext.
-            if (connection.Services.GetService(alias) is DbContext other
-                && other != connection.Db && queue.ContextType.IsInstanceOfType(other))
+            if (connection.Services.GetService(alias) is DbContext other && other != connection.Db)
             {
                 Watch(other);
             }
