@@ -9,22 +9,29 @@ internal sealed class Failure
     private const int LongestText = 1000;
     private static readonly TimeSpan LongestWait = TimeSpan.FromDays(360);
 
+    // A long message or stack trace of a wrapper must leave this much room for its cause.
+    private const int LongestCause = 500;
+
     public Failure(Exception error)
     {
+        var steering = WithCauses(error).FirstOrDefault(cause => cause is ParkException or RetryAfterException);
+        var innermost = WithCauses(steering ?? error).First(cause => cause.InnerException is null);
         try
         {
-            (Error, Reason, Text) = (error, $"{error.Message}", Storable(error.ToString()));
+            (Error, Reason, Text) = (error, $"{error.Message}", Storable(Describe(error, innermost)));
+            Summary = steering is null || steering == innermost
+                ? $"{innermost.Message}"
+                : $"{steering.Message} ---> {Headline(innermost)}";
         }
         catch (Exception)
         {
             Error = new InvalidOperationException($"The handler has thrown a {error.GetType()} without readable text.");
-            (Reason, Text) = (Error.Message, Error.Message);
+            (Reason, Text, Summary) = (Error.Message, Error.Message, Error.Message);
         }
         // Task.Wait() and Parallel.For() wrap what they throw.
-        var cause = error is AggregateException { InnerExceptions: [var only] } ? only : error;
-        Type = cause.GetType().FullName;
-        Parks = cause is ParkException;
-        if (cause is RetryAfterException retry)
+        Type = (error is AggregateException { InnerExceptions: [var only] } ? only : error).GetType().FullName;
+        Parks = steering is ParkException;
+        if (steering is RetryAfterException retry)
         {
             RetryAfter = TimeSpan.FromTicks(Math.Clamp(retry.Delay.Ticks, 0, LongestWait.Ticks));
         }
@@ -34,7 +41,11 @@ internal sealed class Failure
 
     public string Reason { get; }
 
+    // The message's last_error.
     public string Text { get; }
+
+    // The reason of a handler that has steered its failure, with the innermost cause and without a stack trace.
+    public string Summary { get; }
 
     public string? Type { get; }
 
@@ -42,8 +53,31 @@ internal sealed class Failure
 
     public TimeSpan? RetryAfter { get; }
 
+    // Each error comes before those that it wraps.
+    private static IEnumerable<Exception> WithCauses(Exception error) => error switch
+    {
+        AggregateException several => several.InnerExceptions.SelectMany(WithCauses).Prepend(error),
+        { InnerException: { } cause } => WithCauses(cause).Prepend(error),
+        _ => [error],
+    };
+
+    private static string Describe(Exception error, Exception innermost)
+    {
+        var text = Cut(error.ToString(), LongestText);
+        if (innermost == error
+            || text.Contains(Cut($"{innermost.Message}", LongestCause), StringComparison.Ordinal))
+        {
+            return text;
+        }
+        var end = $"\n ---> {Headline(innermost)}";
+        return Cut(text, LongestText - end.Length) + end;
+    }
+
+    private static string Headline(Exception error) => Cut($"{error.GetType()}: {error.Message}", LongestCause);
+
+    private static string Cut(string text, int length) => text[..Math.Min(text.Length, length)];
+
     // PostgreSQL refuses NUL. Npgsql refuses a lone surrogate, which the way through UTF-8 replaces.
-    private static string Storable(string text) => Encoding.UTF8
-        .GetString(Encoding.UTF8.GetBytes(text[..Math.Min(text.Length, LongestText)]))
-        .Replace('\0', '\uFFFD');
+    private static string Storable(string text) =>
+        Encoding.UTF8.GetString(Encoding.UTF8.GetBytes(text)).Replace('\0', '\uFFFD');
 }

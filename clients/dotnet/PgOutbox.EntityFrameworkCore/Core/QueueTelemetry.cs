@@ -6,6 +6,9 @@ namespace PgOutbox;
 // The span and the measurements of one attempt, by OpenTelemetry's conventions for messaging.
 internal sealed class QueueTelemetry : IDisposable
 {
+    private const string UntracedName = "outbox untraced";
+
+    private static readonly Lazy<ActivityListener> DroppingSpans = new(DropUntracedSpans);
     private static readonly ActivitySource Source = new("Outbox");
     private static readonly Meter Meter = new("Outbox");
 
@@ -36,10 +39,14 @@ internal sealed class QueueTelemetry : IDisposable
         activity = hasBatches ? StartLinked(name, messages) : StartContinued(name, messages[0]);
     }
 
-    // This parent is not sampled, so OpenTelemetry records no span of Npgsql below it.
-    public static Activity Untraced() => new Activity("receive")
-        .SetParentId(ActivityTraceId.CreateRandom(), ActivitySpanId.CreateRandom(), ActivityTraceFlags.None)
-        .Start();
+    // Until the result is disposed, Npgsql's spans are not recorded. The default sampler follows this unsampled parent.
+    public static Activity Untraced()
+    {
+        _ = DroppingSpans.Value;
+        return new Activity(UntracedName)
+            .SetParentId(ActivityTraceId.CreateRandom(), ActivitySpanId.CreateRandom(), ActivityTraceFlags.None)
+            .Start();
+    }
 
     // Counts an attempt that has reached its handler. The messages of a halved batch are counted with its halves.
     public void Record(int messages, Failure? failure)
@@ -58,6 +65,25 @@ internal sealed class QueueTelemetry : IDisposable
     }
 
     public void Dispose() => activity?.Dispose();
+
+    // Other samplers ignore the parent. So this clears the flags of its spans, as OpenTelemetry's own filters do.
+    private static ActivityListener DropUntracedSpans()
+    {
+        var listener = new ActivityListener
+        {
+            ShouldListenTo = source => source.Name == "Npgsql",
+            ActivityStarted = span =>
+            {
+                if (span.Parent?.OperationName == UntracedName)
+                {
+                    span.IsAllDataRequested = false;
+                    span.ActivityTraceFlags &= ~ActivityTraceFlags.Recorded;
+                }
+            },
+        };
+        ActivitySource.AddActivityListener(listener);
+        return listener;
+    }
 
     // A traceparent that cannot be parsed counts as none.
     private static ActivityContext TraceOf(QueueMessage message) => ActivityContext.TryParse(
