@@ -20,6 +20,8 @@ public sealed class OutboxBatchQueueBuilder<TPayload> : OutboxQueueOptions
     /// <summary>Whether an event of another type is dropped. By default it fails, and is finally parked.</summary>
     public bool IgnoreUnknownTypes { get; set; }
 
+    internal bool HasEventTypes => readers.Count > 0;
+
     /// <summary>Names an event type that the handler gets.</summary>
     /// <typeparam name="TEvent">The type into which the event's JSON is read.</typeparam>
     /// <param name="eventType">The type that the producer has named, such as "paid".</param>

@@ -22,6 +22,8 @@ public sealed class OutboxQueueBuilder<TContext> : OutboxQueueOptions where TCon
     /// <summary>Whether an event without a handler is dropped. By default it fails, and is finally parked.</summary>
     public bool IgnoreUnknownTypes { get; set; }
 
+    internal bool HasEventTypes => handlers.Count > 0;
+
     /// <summary>Names the handler of an event type.</summary>
     /// <typeparam name="TPayload">The type into which the event's JSON is read.</typeparam>
     /// <typeparam name="THandler">The handler. It is added as a scoped service, unless it is one already.</typeparam>

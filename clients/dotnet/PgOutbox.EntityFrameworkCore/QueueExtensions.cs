@@ -62,7 +62,10 @@ public static class QueueExtensions
     {
         var builder = new OutboxQueueBuilder<TContext>(services);
         configure(builder);
-        return Add(services, new(queue, builder, typeof(TContext), services, builder.DispatchAsync));
+        return Add(services, new(queue, builder, typeof(TContext), services, builder.DispatchAsync)
+        {
+            HasEventTypes = builder.HasEventTypes,
+        });
     }
 
     /// <summary>
@@ -86,7 +89,11 @@ public static class QueueExtensions
         ArgumentOutOfRangeException.ThrowIfNegativeOrZero(builder.BatchSize);
         ArgumentOutOfRangeException.ThrowIfGreaterThan(builder.BatchSize, QueueReceiver.LargestBatch);
         services.TryAddScoped<THandler>();
-        return Add(services, new(queue, builder, typeof(TContext), services, Handle) { BatchSize = builder.BatchSize });
+        return Add(services, new(queue, builder, typeof(TContext), services, Handle)
+        {
+            BatchSize = builder.BatchSize,
+            HasEventTypes = builder.HasEventTypes,
+        });
 
         Task Handle(QueueConnection connection, IReadOnlyList<QueueMessage> messages, CancellationToken token) =>
             builder.Read(messages) is [_, ..] batch
@@ -139,6 +146,7 @@ public static class QueueExtensions
 
         var scopes = services.GetRequiredService<IServiceScopeFactory>();
         var log = new QueueLog(queue, services.GetRequiredService<ILoggerFactory>());
+        log.UselessSettings(definition);
         await using var control = new ControlConnection(definition, scopes);
         var receiver = new QueueReceiver(definition, control, log, isTest: true);
         var slot = new Slot(definition, scopes, control, new GiveBacks(receiver, log, poller: null), log, isTest: true);
@@ -172,6 +180,7 @@ public static class QueueExtensions
         }
         services.AddSingleton(definition);
         services.TryAddScoped<ScopedMessage>();
+        services.TryAddScoped<DisposalStop>();
         services.TryAddScoped(provider => provider.GetRequiredService<ScopedMessage>().Message);
         services.AddOptions().AddLogging().TryAddSingleton<QueueService>();
         return services.AddHostedService(provider => provider.GetRequiredService<QueueService>());

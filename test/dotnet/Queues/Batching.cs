@@ -1,3 +1,4 @@
+using System.Runtime.InteropServices;
 using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Hosting;
 using PgOutbox;
@@ -41,6 +42,22 @@ public sealed class Batching() : QueueTest("extension")
         Assert.Equal(["1 false", "0 false"], await Stored("attempts || ' ' || leased"));
     }
 
+    [Fact]
+    public async Task EachHalfOfABatchGetsFreshPayloadsBytesAndHeaders()
+    {
+        await using var services = new ServiceCollection()
+            .AddSingleton(this)
+            .AddDbContext<Depot>(options => Configure(options))
+            .AddOutboxBatchQueue<Depot, int[], Spoiler>(Name, queue => queue.On<int[]>("paid"))
+            .BuildServiceProvider();
+        await Put("a", "paid", "[1]");
+        await Put("a", "paid", "[2]");
+
+        await services.HandleDueMessagesAsync(Name);
+
+        Assert.Equal(["1 False", "2 False"], await Effects());
+    }
+
     private Task<List<string>> Put(string aggregate, string type, string json) =>
         Sql($"SELECT outbox.put_message('{Name}', 'order', '{aggregate}', '{type}', '{json}')");
 
@@ -55,6 +72,23 @@ public sealed class Batching() : QueueTest("extension")
             queue.On<Paid>("paid").On<Cancelled>("cancelled");
         });
         return builder.Build();
+    }
+
+    // It changes all that it can reach, and then fails unless its message is alone.
+    private sealed class Spoiler(Batching test) : IQueueBatchHandler<Depot, int[]>
+    {
+        public Task HandleAsync(
+            Depot db, IReadOnlyList<QueueBatchItem<int[]>> batch, CancellationToken cancellationToken)
+        {
+            foreach (var (payload, message) in batch)
+            {
+                test.Add(db, $"{payload[0]} {message.Headers.ContainsKey("seen")}");
+                payload[0] = 8;
+                MemoryMarshal.AsMemory(message.Payload).Span[1] = (byte)'9';
+                ((IDictionary<string, string>)message.Headers)["seen"] = "yes";
+            }
+            return batch.Count > 1 ? throw new ArithmeticException() : Task.CompletedTask;
+        }
     }
 
     private sealed class ChangesHandler(Batching test) : IQueueBatchHandler<Depot, Change>

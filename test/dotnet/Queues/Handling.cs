@@ -1,8 +1,12 @@
+using System.Data.Common;
 using System.Diagnostics;
 using System.Text;
 using System.Text.Json;
 using System.Text.Json.Serialization;
+using Dapper;
+using Microsoft.EntityFrameworkCore.Diagnostics;
 using Microsoft.Extensions.DependencyInjection;
+using Npgsql;
 using PgOutbox;
 
 namespace Recipes.Queues;
@@ -84,6 +88,113 @@ public abstract class Handling(string database) : QueueTest(database)
             Assert.Single(await Stored("attempts || ' ' || last_error")));
     }
 
+    [Theory]
+    [InlineData("cause")]
+    [InlineData("cause of a cause")]
+    [InlineData("second of several")]
+    public async Task AWrappedParkExceptionParks(string way)
+    {
+        await Put("a/1");
+        var park = new ParkException("no such customer");
+        var wordy = new string('x', 2000);
+
+        await Assert.ThrowsAnyAsync<Exception>(() => HandleDue((_, _, _) => Task.FromException(way switch
+        {
+            "cause" => new FormatException("outer", park),
+            "cause of a cause" => new FormatException(wordy, new AggregateException(park)),
+            _ => new AggregateException(new FormatException(wordy), new FormatException("outer", park)),
+        })));
+
+        Assert.Equal(["t"], await Stored("parked"));
+        Assert.Contains("no such customer", Assert.Single(await Stored("last_error")));
+    }
+
+    [Fact]
+    public async Task TheOutermostSteeringWinsAndTheInnermostCauseIsRecorded()
+    {
+        await Put("a/1");
+        var cause = new ParkException(new string('x', 2000), new AggregateException(new IOException("the disk")));
+
+        await Assert.ThrowsAsync<FormatException>(() => HandleDue((_, _, _) =>
+            throw new FormatException("outer", new RetryAfterException(TimeSpan.FromDays(2), "later", cause))));
+
+        Assert.Equal(["false true"], await Stored("parked || ' ' || (due_at > now() + '1 day')"));
+        Assert.Matches("^System.FormatException: outer(?s:.*)the disk", Assert.Single(await Stored("last_error")));
+    }
+
+    [Theory]
+    [InlineData("StartNew")]
+    [InlineData("ContinueWith")]
+    [InlineData("lazy Select")]
+    public async Task WorkThatAHandlersTaskReturnsIsAwaited(string way)
+    {
+        await Put("a/1");
+
+        await HandleDue((db, _, token) => way switch
+        {
+            "StartNew" => Task.Factory.StartNew(() => AddSlowlyAsync(db), token),
+            "ContinueWith" => Task.CompletedTask.ContinueWith(_ => AddSlowlyAsync(db), token),
+            _ => Task.FromResult(new[] { db }.Select(AddSlowlyAsync)),
+        });
+
+        Assert.Equal(["slow"], await Effects());
+
+        async Task<Parcel> AddSlowlyAsync(Depot db)
+        {
+            await Sql("SELECT pg_sleep(0.2)");
+            return Add(db, "slow");
+        }
+    }
+
+    [Theory]
+    [InlineData("a save that fails")]
+    [InlineData("a save that waits")]
+    [InlineData("a command that fails")]
+    [InlineData("a command that waits")]
+    public async Task AnUnawaitedStatementThatHasNotSucceededFailsTheAttempt(string way)
+    {
+        await Put("a/1");
+        await using var rival = new NpgsqlConnection(Edition.ConnectionString(Database, "postgres"));
+        await rival.OpenAsync();
+        var waits = way.EndsWith("waits", StringComparison.Ordinal);
+        await rival.ExecuteAsync(waits ? "BEGIN; LOCK parcels IN SHARE MODE" : "SELECT 1");
+
+        await Assert.ThrowsAnyAsync<Exception>(() => HandleDue(async (db, _, token) =>
+        {
+            var text = waits ? "fine" : "NUL \0";
+            var unawaited = way.StartsWith("a save", StringComparison.Ordinal)
+                ? db.Add(new Parcel { Test = Name, Text = text }).Context.SaveChangesAsync(token)
+                : db.Database.ExecuteSqlAsync($"INSERT INTO parcels (test, text) VALUES ({Name}, {text})", token);
+            await WaitUntil(() => waits || unawaited.IsCompleted);
+        }));
+        await rival.CloseAsync();
+
+        Assert.Empty(await Effects());
+        Assert.Equal(["1"], await Stored("attempts"));
+    }
+
+    [Fact]
+    public async Task InterceptorsSeeAllRowsAndTheScopesTenantAroundOneCommit()
+    {
+        await Put("a/1");
+        List<string> seen = [];
+
+        await HandleDue(
+            async (db, _, token) =>
+            {
+                Add(db, "first");
+                await db.SaveChangesAsync(token);
+                await db.Database.CommitTransactionAsync(token);
+                await db.Database.CommitTransactionAsync(token);
+                Add(db, "second");
+            },
+            services => services.AddDbContext<Depot>((scope, options) => Configure(options).AddInterceptors(
+                new Witness(async step => seen.Add(
+                    $"{scope.GetRequiredService<QueueMessage>().AggregateId} {step}, {(await Effects()).Count}")))));
+
+        Assert.Equal(["a saves first, 0", "a saves second, 0", "a commits, 0", "a has committed, 2"], seen);
+    }
+
     [Fact]
     public async Task AnEventWithADerivedIdIsNotRepeated()
     {
@@ -110,8 +221,7 @@ public abstract class Handling(string database) : QueueTest(database)
             await db.SaveChangesAsync(cancellationToken);
             await db.Database.ExecuteSqlAsync($"""
                 SELECT outbox.enqueue('invoice', {message.AggregateId}, 'issued', {payload}::jsonb,
-                    event_id => md5('billing issued ' || {message.Id})::uuid, on_conflict => 'return',
-                    headers => jsonb_strip_nulls(jsonb_build_object('traceparent', {Activity.Current?.Id}::text)))
+                    event_id => md5('billing issued ' || {message.Id})::uuid, on_conflict => 'return')
                 """, cancellationToken);
         }
     }
@@ -134,7 +244,8 @@ public abstract class Handling(string database) : QueueTest(database)
                 seen.Headers["tenant"]));
         Assert.Equal(new Card("x"), seen.Read<Method>());
         Assert.Throws<JsonException>(() => seen.Read<Billing.Payment>());
-        Assert.Equal(0, seen.Read<Billing.Payment>(JsonSerializerOptions.Web).Amount);
+        Assert.Throws<JsonException>(() => seen.Read<Priced>());
+        Assert.Equal(new Priced("x", 0), seen.Read<Priced>(JsonSerializerOptions.Web));
     }
 
     [Theory]
@@ -178,14 +289,14 @@ public abstract class Handling(string database) : QueueTest(database)
                 """);
         }
 
-        await HandleDue((db, _, _) =>
+        await HandleDue((db, _, token) =>
         {
             Add(db, Activity.Current?.Source.Name ?? "").Raise("made", 0);
-            return Task.CompletedTask;
+            return db.Database.ExecuteSqlAsync($"SELECT outbox.enqueue({Name}, 'a', 'by_sql', '0')", token);
         });
 
         Assert.All(await Effects(), source => Assert.Equal(isRecorded ? "Outbox" : "", source));
-        Assert.Equal(["t", "f"], await Sql($"""
+        Assert.Equal(["t", "t", "f", "f"], await Sql($"""
             SELECT coalesce(headers ->> 'traceparent', '') LIKE '00-{Trace}-%' FROM outbox.events
             WHERE aggregate_type = '{Name}' ORDER BY position
             """));
@@ -214,8 +325,33 @@ public abstract class Handling(string database) : QueueTest(database)
         Assert.Equal(["marked", "marked"], await Produced());
     }
 
+    private sealed class Witness(Func<string, Task> note) : DbTransactionInterceptor, ISaveChangesInterceptor
+    {
+        public async ValueTask<InterceptionResult<int>> SavingChangesAsync(
+            DbContextEventData eventData, InterceptionResult<int> result, CancellationToken cancellationToken)
+        {
+            var rows = eventData.Context!.ChangeTracker.Entries<Parcel>();
+            await note($"saves {rows.Single(row => row.State == EntityState.Added).Entity.Text}");
+            return result;
+        }
+
+        public override async ValueTask<InterceptionResult> TransactionCommittingAsync(
+            DbTransaction transaction, TransactionEventData eventData, InterceptionResult result,
+            CancellationToken cancellationToken)
+        {
+            await note("commits");
+            return result;
+        }
+
+        public override Task TransactionCommittedAsync(
+            DbTransaction transaction, TransactionEndEventData eventData, CancellationToken cancellationToken) =>
+            note("has committed");
+    }
+
     [JsonDerivedType(typeof(Card), "card")]
     private record Method;
 
     private sealed record Card(string Id) : Method;
+
+    private sealed record Priced(string Id, decimal Amount);
 }

@@ -19,6 +19,8 @@ public abstract class QueueTest(string database) : IAsyncLifetime
     // The queue, and the aggregate type of the events that the test produces.
     protected string Name { get; } = $"t{Guid.NewGuid():N}";
 
+    protected string Database => database;
+
     // The application connects to this database in place of the test's.
     protected string? OtherDatabase { get; set; }
 
@@ -128,13 +130,15 @@ public abstract class QueueTest(string database) : IAsyncLifetime
         .UseSnakeCaseNamingConvention()
         .UseOutbox();
 
+    protected void RecordLog(ILoggingBuilder logging) => logging.AddProvider(new Recorder(this));
+
     // A context that "configure" registers replaces the usual one.
     protected async Task<IHost> Start(Work work, int concurrency = 8, Action<IServiceCollection>? configure = null)
     {
         var builder = Host.CreateEmptyApplicationBuilder(new() { EnvironmentName = Environments.Development });
         builder.ConfigureContainer(
             new DefaultServiceProviderFactory(new() { ValidateScopes = true, ValidateOnBuild = true }));
-        builder.Logging.AddProvider(new Recorder(this));
+        RecordLog(builder.Logging);
         builder.Services.AddSingleton(work);
         _ = Options is null
             ? builder.Services.AddOutboxQueue<Depot, Handler>(Name, concurrency)

@@ -1,8 +1,11 @@
+using System.Data;
 using System.Data.Common;
+using Dapper;
 using Microsoft.EntityFrameworkCore.Storage;
 using Microsoft.Extensions.DependencyInjection;
 using Npgsql;
 using PgOutbox;
+using StackExchange.Profiling.Data;
 
 namespace Recipes.Queues;
 
@@ -34,6 +37,178 @@ public sealed class Sealing() : QueueTest("extension")
         Assert.Equal(["made"], await Produced());
         Assert.Empty(await Stored("id"));
         Assert.Empty(Complaints);
+    }
+
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task ARollbackRightAfterTheHandlersCommitUndoesNothing(bool isSync)
+    {
+        await Put("a/1");
+
+        await HandleDue(async (db, _, token) =>
+        {
+            await Write(db, "first");
+            await db.Database.CommitTransactionAsync(token);
+            await RollBack(db, isSync);
+            Add(db, "unsaved");
+            await db.Database.CommitTransactionAsync(token);
+            await RollBack(db, isSync);
+        });
+
+        Assert.Equal(["first", "unsaved"], await Effects());
+        Assert.Empty(await Stored("id"));
+        Assert.Empty(Complaints);
+    }
+
+    [Theory]
+    [InlineData("sends SQL")]
+    [InlineData("adds an entity")]
+    [InlineData("saves without tracing")]
+    [InlineData("sends SQL through a wrapper")]
+    public async Task ARollbackOfWorkAfterACommitFailsTheAttempt(string way)
+    {
+        await Put("a/1");
+
+        await Assert.ThrowsAsync<InvalidOperationException>(() => HandleDue(WorkAsync, services => _ = way switch
+        {
+            "saves without tracing" => services.AddDbContext<Depot>(options => Configure(options).UseNpgsql(npgsql =>
+                npgsql.ConfigureDataSource(
+                    source => source.ConfigureTracing(tracing => tracing.ConfigureCommandFilter(_ => false))))),
+            "sends SQL through a wrapper" => AddProfiledDepot(services),
+            _ => services,
+        }));
+
+        Assert.Empty(await Effects());
+        Assert.Equal(["1"], await Stored("attempts"));
+
+        async Task WorkAsync(Depot db, QueueMessage message, CancellationToken token)
+        {
+            await Write(db, "first");
+            await db.Database.CommitTransactionAsync(token);
+            await (way.StartsWith("sends SQL", StringComparison.Ordinal)
+                ? Write(db, "half")
+                : Task.FromResult(Add(db, "half")));
+            _ = way == "saves without tracing" ? await db.SaveChangesAsync(token) : 0;
+            await db.Database.RollbackTransactionAsync(token);
+        }
+    }
+
+    [Fact]
+    public async Task AWrappedConnectionGetsOneWarning()
+    {
+        await Put("a/1", "a/2");
+
+        await HandleDue(Record, services => AddProfiledDepot(services));
+
+        Assert.Equal(["a/1", "a/2"], await Effects());
+        Assert.Contains(nameof(ProfiledDbConnection), Assert.Single(Complaints).Text);
+    }
+
+    // The pool has one connection for handlers, so the second message gets that of the first.
+    [Theory]
+    [InlineData("throws")]
+    [InlineData("rolls back and disposes")]
+    [InlineData("returns")]
+    public async Task AKeptTransactionDoesNotLeadToALaterMessagesConnection(string end)
+    {
+        Settings = "Maximum Pool Size=2";
+        await Put("a/1", "b/1");
+        TaskCompletionSource nextHasBegun = new();
+        var branch = Task.CompletedTask;
+
+        await HandleBoth(async (db, message, token) =>
+        {
+            if (message.AggregateId == "b")
+            {
+                nextHasBegun.SetResult();
+                await branch.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+                await Record(db, message, token);
+                return;
+            }
+            var transaction = db.Database.CurrentTransaction!;
+            branch = InsertLateAsync(transaction.GetDbTransaction());
+            if (end == "rolls back and disposes")
+            {
+                await transaction.RollbackAsync(token);
+                await transaction.DisposeAsync();
+            }
+            _ = end == "returns" ? 0 : throw new ParkException("The repository is too slow.");
+        });
+
+        Assert.Equal(["b/1"], await Effects());
+        Assert.True(branch.IsFaulted);
+
+        async Task InsertLateAsync(DbTransaction kept)
+        {
+            await nextHasBegun.Task;
+            await kept.Connection!.ExecuteAsync(
+                "INSERT INTO parcels (test, text) VALUES (@Name, 'late')", new { Name }, kept);
+        }
+    }
+
+    [Theory]
+    [InlineData("pool")]
+    [InlineData("pooled factory")]
+    public async Task ABranchOfAFailedAttemptCannotSaveThroughAPooledContext(string registration)
+    {
+        await Put("a/1", "b/1");
+        TaskCompletionSource nextHasBegun = new();
+        var branch = Task.CompletedTask;
+        List<Resource> resources = [];
+        DbConnection? abandoned = null;
+
+        await HandleBoth(WorkAsync, services =>
+        {
+            _ = registration == "pool"
+                ? services.AddDbContextPool<Depot>(options => Configure(options))
+                : services.AddPooledDbContextFactory<Depot>(options => Configure(options))
+                    .AddScoped(scope => scope.GetRequiredService<IDbContextFactory<Depot>>().CreateDbContext());
+            services.AddScoped<Resource>().AddScoped(scope =>
+            {
+                resources.Add(scope.GetRequiredService<Resource>());
+                return new Handler(WorkAsync);
+            });
+        });
+
+        Assert.Equal(["b/1"], await Effects());
+        await Assert.ThrowsAsync<InvalidOperationException>(() => branch);
+        Assert.True(resources[0].IsDisposed);
+        Assert.Equal(ConnectionState.Closed, abandoned?.State);
+
+        async Task WorkAsync(Depot db, QueueMessage message, CancellationToken token)
+        {
+            if (message.AggregateId == "a")
+            {
+                await db.Database.OpenConnectionAsync(token);
+                (abandoned, branch) = (db.Database.GetDbConnection(), SaveLateAsync(db));
+                throw new ParkException("The repository is too slow.");
+            }
+            Assert.Equal(ConnectionState.Closed, abandoned?.State);
+            nextHasBegun.SetResult();
+            await branch.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+            await Record(db, message, token);
+        }
+
+        async Task SaveLateAsync(Depot db)
+        {
+            await nextHasBegun.Task;
+            Add(db, "late");
+            await db.SaveChangesAsync();
+        }
+    }
+
+    [Fact]
+    public async Task APooledContextServesTheNextMessageAfterASuccess()
+    {
+        await Put("a/1", "a/2");
+        HashSet<Depot> contexts = [];
+
+        await HandleDue(
+            (db, _, _) => Task.FromResult(contexts.Add(db)),
+            services => services.AddDbContextPool<Depot>(options => Configure(options)));
+
+        Assert.Single(contexts);
     }
 
     [Fact]
@@ -156,7 +331,7 @@ public sealed class Sealing() : QueueTest("extension")
         {
             var connection = (NpgsqlConnection)db.Database.GetDbConnection();
             await Sql($"SELECT pg_terminate_backend({connection.ProcessID})");
-            await WaitUntil(() => connection.State == System.Data.ConnectionState.Closed);
+            await WaitUntil(() => connection.State == ConnectionState.Closed);
             await Assert.ThrowsAsync<InvalidOperationException>(() => connection.OpenAsync(token));
             await db.Database.ExecuteSqlAsync($"INSERT INTO parcels (test, text) VALUES ({Name}, 'alone')", token);
         }));
@@ -172,7 +347,11 @@ public sealed class Sealing() : QueueTest("extension")
         var branch = Task.CompletedTask;
 
         await HandleDue(
-            (db, _, _) => Task.FromResult(branch = ReopenAsync(db.Database.GetDbConnection())),
+            (db, _, _) =>
+            {
+                branch = ReopenAsync(db.Database.GetDbConnection());
+                return Task.CompletedTask;
+            },
             services => services.AddDbContextPool<Depot>(options => Configure(options)));
         handled.SetResult();
 
@@ -263,12 +442,44 @@ public sealed class Sealing() : QueueTest("extension")
         Assert.Equal(["a", "b"], await Effects());
     }
 
+    // A behaviour does this in its "finally" block.
+    private static async Task RollBack(Depot db, bool isSync)
+    {
+        if (isSync)
+        {
+            db.Database.CurrentTransaction?.Rollback();
+        }
+        else if (db.Database.CurrentTransaction is not null)
+        {
+            await db.Database.RollbackTransactionAsync();
+        }
+    }
+
+    // Handles two messages in turn. The first may be parked.
+    private async Task HandleBoth(Work work, Action<IServiceCollection>? configure = null)
+    {
+        await Start(work, concurrency: 1, configure);
+        await WaitUntil(async () => await Stored("parked") is [] or ["t"]);
+    }
+
+    private IServiceCollection AddProfiledDepot(IServiceCollection services) => services.AddDbContext<Depot>(
+        options => Configure(options).UseNpgsql(
+            new ProfiledDbConnection(new NpgsqlConnection(Edition.ConnectionString("extension", Role)), null),
+            contextOwnsConnection: true));
+
     // This goes around EF Core, as Dapper does.
     private async Task Write(Depot db, string text)
     {
         await using var command = db.Database.GetDbConnection().CreateCommand();
         command.CommandText = $"INSERT INTO parcels (test, text) VALUES ('{Name}', '{text}')";
         await command.ExecuteNonQueryAsync();
+    }
+
+    private sealed class Resource : IDisposable
+    {
+        public bool IsDisposed { get; private set; }
+
+        public void Dispose() => IsDisposed = true;
     }
 
     private sealed class TenantsDepot(DbContextOptions<Depot> options, QueueMessage message) : Depot(options)

@@ -3,6 +3,8 @@ using System.Diagnostics;
 using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Diagnostics.HealthChecks;
 using Npgsql;
+using OpenTelemetry;
+using OpenTelemetry.Trace;
 using PgOutbox;
 
 namespace Recipes.Queues;
@@ -163,31 +165,73 @@ public abstract class Working(string database) : QueueTest(database)
         Assert.Contains(Complaints, line => line.Error is PostgresException { SqlState: "28000" });
     }
 
-    [Fact]
-    public async Task APollIsNotTraced()
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task APollIsNotTraced(bool isAlwaysOn)
     {
-        ConcurrentQueue<Activity> polls = new();
-        using var listener = new ActivityListener
+        List<Activity> spans = [];
+        using (Sdk.CreateTracerProviderBuilder()
+            .AddSource("Npgsql", "Outbox")
+            .SetSampler(isAlwaysOn ? new AlwaysOnSampler() : new ParentBasedSampler(new AlwaysOnSampler()))
+            .AddInMemoryExporter(spans)
+            .Build())
         {
-            ShouldListenTo = source => source.Name == "Npgsql",
-            // OpenTelemetry's default sampler records a span without a parent, and otherwise follows the parent.
-            Sample = (ref span) => span.Parent == default || span.Parent.TraceFlags == ActivityTraceFlags.Recorded
-                ? ActivitySamplingResult.AllDataAndRecorded
-                : ActivitySamplingResult.AllData,
-            ActivityStopped = span =>
-            {
-                if (span.TagObjects.Any(tag => $"{tag.Value}".Contains("outbox.receive", StringComparison.Ordinal)))
-                {
-                    polls.Enqueue(span);
-                }
-            },
+            await Put("a/1");
+            var host = await Start(Record);
+            await WaitForEffects(1);
+            await host.StopAsync();
+        }
+
+        var statements = spans.ConvertAll(span => $"{span.GetTagItem("db.query.text")}");
+        Assert.Contains(statements, sql => sql.Contains("INSERT INTO parcels", StringComparison.Ordinal));
+        Assert.DoesNotContain(statements, sql => sql.Contains("outbox.receive", StringComparison.Ordinal));
+        Assert.DoesNotContain(statements, sql => sql.Contains("outbox.listen", StringComparison.Ordinal));
+    }
+
+    [Theory]
+    [InlineData("Listen")]
+    [InlineData("cannot listen")]
+    public async Task AListenConnectionThatIsNotUsedGetsOneWarning(string words)
+    {
+        Options = queue =>
+        {
+            queue.Listen = words != "Listen";
+            queue.ListenConnection = _ => new NpgsqlConnection(Edition.ConnectionString("missing", Role));
         };
-        ActivitySource.AddActivityListener(listener);
+        await Put("a/1");
 
         await Start(Record);
-        await WaitUntil(() => !polls.IsEmpty);
+        await WaitForEffects(1);
+        await WaitUntil(() => Complaints.Any());
 
-        Assert.DoesNotContain(polls, span => span.Recorded);
+        Assert.Contains(words, Assert.Single(Complaints).Text);
+    }
+
+    [Fact]
+    public async Task AQueueThatNamesNoEventTypeGetsOneWarning()
+    {
+        await Put("a/1");
+        await using var services = new ServiceCollection()
+            .AddLogging(RecordLog)
+            .AddDbContext<Depot>(options => Configure(options))
+            .AddOutboxQueue<Depot>(Name, queue => queue.IgnoreUnknownTypes = true)
+            .BuildServiceProvider();
+
+        Assert.Equal(1, await services.HandleDueMessagesAsync(Name));
+
+        Assert.Contains("On()", Assert.Single(Complaints).Text);
+    }
+
+    [Fact]
+    public async Task AReadOnlyConnectionIsExplained()
+    {
+        Settings = "Options=-c default_transaction_read_only=on";
+        await Put("a/1");
+
+        var error = await Assert.ThrowsAsync<InvalidOperationException>(() => HandleDue(Record));
+
+        Assert.Contains("Target Session Attributes", error.Message);
     }
 
     [Fact]

@@ -8,12 +8,6 @@ namespace PgOutbox;
 /// </summary>
 public sealed record QueueMessage
 {
-    private static readonly JsonSerializerOptions Json = new(JsonSerializerDefaults.Web)
-    {
-        AllowOutOfOrderMetadataProperties = true, // jsonb puts short keys, such as "id", before "$type".
-        RespectRequiredConstructorParameters = true, // Otherwise a missing amount is 0.
-    };
-
     /// <summary>The event's id. Pass it to other services as the idempotency key.</summary>
     public Guid Id { get; init; }
 
@@ -45,7 +39,13 @@ public sealed record QueueMessage
     /// <param name="options">
     /// Replaces the default, which is that of ASP.NET Core, but refuses a missing parameter of a constructor.
     /// </param>
-    /// <exception cref="JsonException">The payload is null, or does not fit the type.</exception>
-    public T Read<T>(JsonSerializerOptions? options = null) =>
-        JsonSerializer.Deserialize<T>(Payload.Span, options ?? Json) ?? throw new JsonException("The payload is null.");
+    /// <exception cref="JsonException">
+    /// The payload is null, or does not fit the type. That includes a payload none of whose fields fits a class that
+    /// has a member without a default or a "?".
+    /// </exception>
+    public T Read<T>(JsonSerializerOptions? options = null) => Payloads.Read<T>(Payload.Span, options);
+
+    // A handler can change the bytes and the headers through a cast.
+    internal QueueMessage Copy() =>
+        this with { Headers = new Dictionary<string, string>(Headers), Payload = Payload.ToArray() };
 }

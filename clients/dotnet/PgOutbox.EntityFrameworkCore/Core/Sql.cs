@@ -27,8 +27,10 @@ internal static class Sql
         """;
 
     // The advisory lock marks the session, also behind a pooler and if the answer to this statement is lost.
+    // The trace goes to the events that the handler makes with SQL or through a captured table.
     private const string BeforeTake = """
         SELECT pg_backend_pid(), pg_current_xact_id()::text, pg_try_advisory_xact_lock(@p3, @p4)::text,
+               CASE WHEN @p5 <> '' THEN set_config('outbox.traceparent', @p5, true) END,
                set_config('lock_timeout', '1s', true)
         """;
 

@@ -19,8 +19,10 @@ internal sealed class HandlerTransaction(RelationalConnection connection, IDbCon
 
     public DbTransaction Instance => real.GetDbTransaction();
 
-    // Disposing rolls back, unless the handler has committed all that this transaction has done.
-    private bool IsSettled => isCommitted || seal.IsRightAfterCommit;
+    // Disposing rolls back, unless the handler has committed all that this transaction has done. A transaction that
+    // has ended is not disposed either: Npgsql would reuse its object, and a pooled context may have its next user.
+    private bool IsSettled =>
+        isCommitted || seal.IsRightAfterCommit || connection.CurrentTransaction?.TransactionId != TransactionId;
 
     public static void ReplaceCurrent(DbContext db, Seal seal)
     {
@@ -56,9 +58,17 @@ internal sealed class HandlerTransaction(RelationalConnection connection, IDbCon
 
     public ValueTask DisposeAsync() => IsSettled ? default : real.DisposeAsync();
 
-    public void Rollback() => real.Rollback();
+    // A behaviour may roll back in a "finally" block whenever it finds a transaction, as it does here after its commit.
+    public void Rollback()
+    {
+        if (!seal.HasNothingToUndo())
+        {
+            real.Rollback();
+        }
+    }
 
-    public Task RollbackAsync(CancellationToken cancellationToken = default) => real.RollbackAsync(cancellationToken);
+    public Task RollbackAsync(CancellationToken cancellationToken = default) =>
+        seal.HasNothingToUndo() ? Task.CompletedTask : real.RollbackAsync(cancellationToken);
 
     public void CreateSavepoint(string name) => real.CreateSavepoint(name);
 

@@ -1,4 +1,5 @@
 using System.Data;
+using System.Diagnostics;
 using Microsoft.EntityFrameworkCore.Storage;
 using Npgsql;
 
@@ -56,7 +57,8 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueConnection 
             var take = queue.HasBatches ? Sql.TakeMany : Sql.Take;
             var sql = queue.Options.RefuseSqlCommit ? $"{Sql.DeclareSeal}; {take}" : take;
             object ids = queue.HasBatches ? Array.ConvertAll(messages, message => message.Id) : messages[0].Id;
-            var rows = await connection.QueryAsync(sql, queue.Name, ids, mark.High, mark.Low);
+            var trace = Activity.Current is { IdFormat: ActivityIdFormat.W3C, Id: { } id } ? id : "";
+            var rows = await connection.QueryAsync(sql, queue.Name, ids, mark.High, mark.Low, trace);
             onServer = ((int)rows[0][0], (string)rows[0][1]);
             return true;
         }
@@ -108,7 +110,17 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueConnection 
     // Ends the session if it still has the transaction. Closing the socket would not end a running statement.
     public Task TerminateAsync() => control.QueryAsync(Sql.Terminate, [mark.High, mark.Low]);
 
-    public ValueTask ForgetAsync() => transaction?.DisposeAsync() ?? default;
+    // This must not dispose the transaction. Npgsql would give its object to the connection's next user, while a
+    // branch of the handler may have kept it.
+    public async ValueTask ForgetAsync()
+    {
+        if (transaction is not null && connection.Relational.CurrentTransaction is not null)
+        {
+            await connection.Relational.UseTransactionAsync(null);
+            // EF Core has counted the transaction as one more opening of the connection.
+            await connection.Relational.CloseAsync();
+        }
+    }
 
     private async Task EndAsync(Func<Task> statements)
     {

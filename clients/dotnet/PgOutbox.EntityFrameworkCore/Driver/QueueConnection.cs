@@ -21,11 +21,20 @@ internal sealed class QueueConnection(AsyncServiceScope scope, DbContext db) : I
     public static readonly TimeSpan Deadline = TimeSpan.FromSeconds(12);
     public const int CommandSeconds = 8;
 
+    // This is null unless the context comes from a pool.
+    private readonly DisposalStop? stop =
+        IsPooled(db) ? scope.ServiceProvider.GetRequiredService<DisposalStop>() : null;
+
     public IServiceProvider Services => scope.ServiceProvider;
 
     public DbContext Db => db;
 
     public DbConnection DbConnection { get; } = db.Database.GetDbConnection();
+
+    public IRelationalConnection Relational { get; } = db.GetService<IRelationalConnection>();
+
+    // Whether a branch of a failed handler may still have the context. Then no other user may get it from a pool.
+    public bool IsAbandoned { get; set; }
 
     public static async Task<QueueConnection> OpenAsync(
         QueueDefinition queue, IServiceScopeFactory scopes, QueueMessage? message, CancellationToken token)
@@ -76,10 +85,31 @@ internal sealed class QueueConnection(AsyncServiceScope scope, DbContext db) : I
 
     public async ValueTask DisposeAsync()
     {
-        await using (scope)
+        try
         {
             // A pooled context outlives its scope.
             await db.Database.CloseConnectionAsync();
+        }
+        finally
+        {
+            await (IsAbandoned && stop is not null ? RetireAsync(stop) : scope.DisposeAsync());
+        }
+    }
+
+    private static bool IsPooled(DbContext db) =>
+        db.GetService<IDbContextOptions>().FindExtension<CoreOptionsExtension>()?.MaxPoolSize is not null;
+
+    // The context keeps its lease for good, so the seal goes on refusing the handler's branches.
+    private async ValueTask RetireAsync(DisposalStop beforeContext)
+    {
+        try
+        {
+            // The handler may have opened it once more. Otherwise only the return to the pool would close it.
+            await DbConnection.CloseAsync();
+        }
+        finally
+        {
+            await beforeContext.DisposeLaterServicesAsync(scope);
         }
     }
 }

@@ -22,6 +22,9 @@ internal sealed class QueueDefinition(
 
     public bool HasBatches => BatchSize is not null;
 
+    // This is false if the handlers are typed, and On() was never called.
+    public bool HasEventTypes { get; init; } = true;
+
     public Type ContextType => contextType;
 
     public ContextRegistrations Registrations => registrations.Value;

@@ -4,6 +4,7 @@ using System.Diagnostics;
 using Microsoft.EntityFrameworkCore;
 using Microsoft.EntityFrameworkCore.Diagnostics;
 using Microsoft.EntityFrameworkCore.Storage;
+using Npgsql;
 
 namespace PgOutbox;
 
@@ -28,6 +29,7 @@ internal sealed class Seal
     private readonly Action warnOfEventOutside;
     private DbCommand? lastCommand;
     private bool? hasHandlerCommitted;
+    private List<object?> unsavedAtCommit = [];
     private volatile bool hasSentNothingSinceCommit;
     private volatile bool isClosed;
     private volatile bool isReleased;
@@ -48,6 +50,9 @@ internal sealed class Seal
     }
 
     public bool IsRightAfterCommit => hasSentNothingSinceCommit && !isClosed;
+
+    // A wrapper, such as a profiler's, hides whether the connection is busy.
+    public bool SeesStatements => connection.DbConnection is NpgsqlConnection;
 
     // A pooled context gets a new id with each user, and keeps its connection.
     private bool HasNextUser => connection.Db.ContextId != lease;
@@ -106,8 +111,14 @@ internal sealed class Seal
         {
             throw Ended();
         }
+        unsavedAtCommit = Unsaved();
         hasSentNothingSinceCommit = true;
     }
+
+    // Whether the handler has neither sent a statement nor changed an entity since its own commit.
+    public bool HasNothingToUndo() =>
+        IsRightAfterCommit && SeesStatements && Unsaved() is var unsaved
+        && (unsaved is [] || unsaved.SequenceEqual(unsavedAtCommit));
 
     // From now on, each new statement of the handler is refused. An earlier one shows in the connection's state.
     public void Close()
@@ -167,7 +178,11 @@ internal sealed class Seal
                 }
                 break;
             case CommandEventData command when command.EventId == RelationalEventId.CommandExecuting:
-                lastCommand = command.Connection == connection.DbConnection ? command.Command : lastCommand;
+                if (command.Connection == connection.DbConnection)
+                {
+                    // BeforeStatement() misses a command that the application has filtered out of Npgsql's tracing.
+                    (lastCommand, hasSentNothingSinceCommit) = (command.Command, false);
+                }
                 secondContexts.BeforeCommand(command);
                 break;
             case ContextInitializedEventData created when !isReleased:
@@ -194,6 +209,13 @@ internal sealed class Seal
             throw Ended();
         }
     }
+
+    // Returns the states, values and events that the next save would write, only to compare them.
+    private List<object?> Unsaved() => [.. connection.Db.ChangeTracker.Entries()
+        .Where(entry => entry.State != EntityState.Unchanged || RaisedEvents.Exist(entry.Entity))
+        .SelectMany(entry => entry.Properties.Select(property => property.CurrentValue)
+            .Append(entry.State)
+            .Concat(RaisedEvents.Of(entry.Entity)))];
 
     private Task<bool> HasCommittedAsync()
     {

@@ -66,6 +66,10 @@ internal sealed class QueueAttempt(
             return;
         }
         seal = new Seal(queue, connection, transaction, log.EventOutside);
+        if (!seal.SeesStatements)
+        {
+            log.WrappedConnection(connection.DbConnection.GetType());
+        }
         // A handler may block its thread before its first await.
         work = Task.Run(HandleAsync, CancellationToken.None);
         var clock = connection.Services.GetService<TimeProvider>() ?? TimeProvider.System;
@@ -74,7 +78,8 @@ internal sealed class QueueAttempt(
 
         async Task HandleAsync()
         {
-            await seal.RunAsync(() => queue.Handle(connection, messages, handling), handling);
+            Payloads.WarnOfMisfit.Value = log.Misfit;
+            await seal.RunAsync(() => Dispatch.RunAsync(queue, connection, messages, handling), handling);
             await transaction.CommitAsync(handling);
         }
     }
@@ -83,6 +88,7 @@ internal sealed class QueueAttempt(
         QueueConnection connection, MessageTransaction transaction, CancellationTokenSource handling)
     {
         seal?.Close();
+        connection.IsAbandoned = HasBegun;
         // No other user of the pool may get a session on which a handler's code could still be working.
         if (!work.IsCompleted || !await transaction.TryRollBackAsync())
         {

@@ -1,3 +1,4 @@
+using System.Collections.Concurrent;
 using Microsoft.Extensions.Logging;
 
 namespace PgOutbox;
@@ -14,7 +15,7 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
     private readonly RepeatedError beginError = new();
     private readonly RepeatedError batchError = new();
     private readonly RepeatedError giveBackError = new();
-    private bool hasWarnedOfEventOutside;
+    private readonly ConcurrentDictionary<(string Warning, Type? Subject), bool> warned = [];
 
     public Exception? RecentBeginError => beginError.Recent;
 
@@ -22,7 +23,12 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
 
     public void CannotReceive(Exception error) => LogCannotReceive(error, queue, error.Message);
 
-    public void CannotListen(Exception error) => LogCannotListen(error, queue);
+    // Polling is an ordinary fallback, unless the application has chosen a connection for listening.
+    public void CannotListen(Exception error, bool isChosen)
+    {
+        var level = isChosen && IsFirst(nameof(CannotListen)) ? LogLevel.Warning : LogLevel.Debug;
+        LogCannotListen(level, error, queue);
+    }
 
     public void Ended(QueueMessage[] messages, bool wasThere)
     {
@@ -37,16 +43,21 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
     // A batch gets one entry, with the fields of its first message.
     public void Failed(QueueMessage[] messages, Failure failure)
     {
-        var level = failure.RetryAfter is null ? LogLevel.Error : LogLevel.Warning;
         var first = messages[0];
-        if (messages.Length == 1)
+        if (failure.RetryAfter is { } delay)
         {
-            LogFailed(level, failure.Error, first.Id,
+            LogRetryAfter(first.Id,
+                queue, first.Attempt, first.Id, first.Type, first.AggregateType, first.AggregateId,
+                delay, failure.Summary);
+        }
+        else if (messages.Length == 1)
+        {
+            LogFailed(failure.Error, first.Id,
                 queue, first.Attempt, first.Id, first.Type, first.AggregateType, first.AggregateId);
         }
         else
         {
-            LogBatchFailed(level, failure.Error,
+            LogBatchFailed(failure.Error,
                 queue, first.Attempt, first.Id, first.Type, first.AggregateType, first.AggregateId, messages.Length);
         }
     }
@@ -85,11 +96,42 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
 
     public void EventOutside()
     {
-        if (!Interlocked.Exchange(ref hasWarnedOfEventOutside, true))
+        if (IsFirst(nameof(EventOutside)))
         {
             LogEventOutside(queue);
         }
     }
+
+    public void Misfit(Type payloadType)
+    {
+        if (IsFirst(nameof(Misfit), payloadType))
+        {
+            LogMisfit(queue, payloadType);
+        }
+    }
+
+    public void WrappedConnection(Type wrapper)
+    {
+        if (IsFirst(nameof(WrappedConnection)))
+        {
+            LogWrappedConnection(queue, wrapper);
+        }
+    }
+
+    // Reports what the queue was given at its registration, and cannot honour.
+    public void UselessSettings(QueueDefinition definition)
+    {
+        if (definition.Options is { Listen: false, ListenConnection: not null })
+        {
+            LogUnusedListenConnection(queue);
+        }
+        if (!definition.HasEventTypes)
+        {
+            LogNoEventTypes(queue);
+        }
+    }
+
+    private bool IsFirst(string warning, Type? subject = null) => warned.TryAdd((warning, subject), true);
 
     [LoggerMessage(1, LogLevel.Information, "Queue {Queue} is receiving, for up to {Concurrency} handlers at once.")]
     private partial void LogReceiving(string queue, int concurrency);
@@ -100,9 +142,9 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
     [LoggerMessage(3, LogLevel.Debug, "Queue {Queue}: event {MessageId} {Outcome}.")]
     private partial void LogEnded(string queue, Guid messageId, Guid EventId, string outcome);
 
-    [LoggerMessage(EventId = 4, Message = Attempt + " has failed.")]
+    [LoggerMessage(4, LogLevel.Error, Attempt + " has failed.")]
     private partial void LogFailed(
-        LogLevel level, Exception error, Guid EventId,
+        Exception error, Guid EventId,
         string queue, int attempt, Guid messageId, string eventType, string aggregateType, string aggregateId);
 
     [LoggerMessage(5, LogLevel.Warning, "Queue {Queue} could not begin a message, and gives it back untried. {Reason}")]
@@ -126,15 +168,15 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
         "Add events to the handler's own context.")]
     private partial void LogEventOutside(string queue);
 
-    [LoggerMessage(10, LogLevel.Debug, "Queue {Queue} cannot listen, and only polls for now.")]
-    private partial void LogCannotListen(Exception error, string queue);
+    [LoggerMessage(EventId = 10, Message = "Queue {Queue} cannot listen, and only polls for now.")]
+    private partial void LogCannotListen(LogLevel level, Exception error, string queue);
 
     [LoggerMessage(11, LogLevel.Debug, "Queue {Queue}: a batch of {Count} messages has failed, and is halved.")]
     private partial void LogHalved(Exception error, string queue, int count);
 
-    [LoggerMessage(EventId = 12, Message = Attempt + " has failed, with its whole batch of {Count} messages.")]
+    [LoggerMessage(12, LogLevel.Error, Attempt + " has failed, with its whole batch of {Count} messages.")]
     private partial void LogBatchFailed(
-        LogLevel level, Exception error,
+        Exception error,
         string queue, int attempt, Guid messageId, string eventType, string aggregateType, string aggregateId,
         int count);
 
@@ -144,4 +186,27 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
         Exception error,
         string queue, int attempt, Guid messageId, string eventType, string aggregateType, string aggregateId,
         int count);
+
+    [LoggerMessage(14, LogLevel.Warning, Attempt + " has failed, and is retried after {Delay}. {Reason}")]
+    private partial void LogRetryAfter(
+        Guid EventId,
+        string queue, int attempt, Guid messageId, string eventType, string aggregateType, string aggregateId,
+        TimeSpan delay, string reason);
+
+    [LoggerMessage(15, LogLevel.Warning,
+        "Queue {Queue}: no field of a payload fits {PayloadType}, so its handler gets only defaults. " +
+        "Check the names, the type discriminator and the JSON options.")]
+    private partial void LogMisfit(string queue, Type payloadType);
+
+    [LoggerMessage(16, LogLevel.Warning,
+        "Queue {Queue} cannot see the commands on a {ConnectionType}, so it cannot refuse those that follow a " +
+        "handler's rollback. Give the handlers' context an NpgsqlConnection.")]
+    private partial void LogWrappedConnection(string queue, Type connectionType);
+
+    [LoggerMessage(17, LogLevel.Warning, "Queue {Queue} does not use its ListenConnection, because Listen is false.")]
+    private partial void LogUnusedListenConnection(string queue);
+
+    [LoggerMessage(18, LogLevel.Warning,
+        "Queue {Queue} names no event type, so no event reaches a handler. Name the types with On().")]
+    private partial void LogNoEventTypes(string queue);
 }

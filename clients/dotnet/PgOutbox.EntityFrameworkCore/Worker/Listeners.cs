@@ -28,9 +28,13 @@ internal sealed class Listeners(IServiceScopeFactory scopes)
                     pause = PauseAfterLoss;
                 }
             }
+            catch (Exception) when (stopping.IsCancellationRequested)
+            {
+                return;
+            }
             catch (Exception error)
             {
-                log.CannotListen(error);
+                log.CannotListen(error, isChosen: queue.Options.ListenConnection is not null);
             }
             poller.Channel = null;
             await Task.Delay(pause, stopping).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);

@@ -99,6 +99,9 @@ internal sealed class QueueReceiver(QueueDefinition queue, ControlConnection con
         PostgresErrorCodes.InsufficientPrivilege =>
             $"This role may not receive from the queue \"{queue.Name}\". Call outbox.grant_consumer() for it, " +
             "and pass it as the role to outbox.subscribe_queue().",
+        PostgresErrorCodes.ReadOnlySqlTransaction =>
+            "The context's connection is read-only, as on a standby. A queue needs the primary: with several hosts, " +
+            "add Target Session Attributes=primary to the connection string.",
         _ => null,
     };
 

@@ -24,6 +24,7 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
     // Returns after "stopping", when the running handlers have ended. "aborting" gives up on them.
     public async Task RunAsync(CancellationToken stopping, CancellationToken aborting)
     {
+        log.UselessSettings(queue);
         await using var control = new ControlConnection(queue, scopes);
         var receiver = new QueueReceiver(queue, control, log);
         var giveBacks = new GiveBacks(receiver, log, poller);

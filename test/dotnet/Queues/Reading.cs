@@ -1,0 +1,164 @@
+using System.Text.Json;
+using System.Text.Json.Serialization;
+using Microsoft.Extensions.DependencyInjection;
+using PgOutbox;
+
+namespace Recipes.Queues;
+
+// What becomes of a payload that has another shape than its handler's class.
+public sealed class Reading() : QueueTest("extension")
+{
+    private const string Stranger = """{"unit_price": 5}""";
+
+    [Fact]
+    public async Task APayloadWithNoFittingFieldFailsIfAMemberNeedsAValue()
+    {
+        await PutPayloads(Stranger);
+
+        var error = await Assert.ThrowsAsync<JsonException>(() => Handle<Priced>());
+
+        Assert.Contains("unit_price", error.Message);
+        Assert.Empty(await Effects());
+        Assert.Equal(["1"], await Stored("attempts"));
+    }
+
+    [Fact]
+    public async Task TheRightOptionsMakeThatPayloadFit()
+    {
+        await PutPayloads(Stranger);
+
+        await Handle<Priced>(CapturedRows.SnakeCase);
+
+        Assert.Equal(["Priced { UnitPrice = 5, Count = 0 }"], await Effects());
+        Assert.Empty(Complaints);
+    }
+
+    [Fact]
+    public void ReadRefusesEachClassThatWouldGetOnlyZeros()
+    {
+        Assert.Throws<JsonException>(() => Read<Priced>(Stranger));
+        Assert.Throws<JsonException>(() => Read<Named>(Stranger));
+        Assert.Throws<JsonException>(() => Read<Billing.Payment>(Stranger, JsonSerializerOptions.Web));
+        Assert.Throws<JsonException>(() => Read<Priced>("""{"unitPrice": 5}""", JsonSerializerOptions.Default));
+        Assert.Throws<JsonException>(() => Read<Priced>("""{"data": {"unitPrice": 5}}"""));
+        Assert.Throws<JsonException>(() => Read<PrivatelySet>("""{"unitPrice": 5}"""));
+        Assert.Throws<JsonException>(() => Read<(int UnitPrice, int Count)>("""{"unitPrice": 5}"""));
+        Assert.Throws<JsonException>(() => Read<Change>("""{"kind": "paid", "unit_price": 5}"""));
+    }
+
+    [Fact]
+    public async Task AClassThatNeedsNoValueGetsOneWarning()
+    {
+        await PutPayloads(Stranger, Stranger);
+
+        await Handle<Optional>();
+
+        Assert.Equal(2, (await Effects()).Count);
+        Assert.Contains(nameof(Optional), Assert.Single(Complaints).Text);
+    }
+
+    [Fact]
+    public async Task APolymorphicPayloadWithoutItsTypeGetsAWarning()
+    {
+        await PutPayloads("""{"amount": 5}""");
+
+        await Handle<Change>();
+
+        Assert.Contains(nameof(Change), Assert.Single(Complaints).Text);
+    }
+
+    [Fact]
+    public async Task NoOtherPayloadIsRefusedOrReported()
+    {
+        await PutPayloads("{}");
+
+        await HandleDue((_, _, _) =>
+        {
+            Assert.Equal(new Priced { Count = 2 }, Read<Priced>("""{"a": {"b": [1]}, "COUNT": 2}"""));
+            Assert.Equal(new Priced(), Read<Priced>("{}"));
+            Assert.Equal(new Paid(), Read<Change>("""{"kind": "paid"}"""));
+            Assert.Equal(new Paid { Amount = 5 }, Read<Change>("""{"amount": 5, "kind": "paid"}"""));
+            Assert.Equal(new Marker(), Read<Marker>("""{"isUrgent": false, "a": 1}"""));
+            Assert.Single(Read<Open>(Stranger).Rest!);
+            Assert.Single(Read<Dictionary<string, int>>(Stranger));
+            Assert.Equal(JsonValueKind.Object, Read<JsonElement>(Stranger).ValueKind);
+            Assert.IsType<JsonElement>(Read<object>(Stranger));
+            return Task.CompletedTask;
+        });
+
+        Assert.Empty(Complaints);
+    }
+
+    private static T Read<T>(string json, JsonSerializerOptions? options = null) =>
+        new QueueMessage { Payload = System.Text.Encoding.UTF8.GetBytes(json) }.Read<T>(options);
+
+    private async Task PutPayloads(params string[] payloads)
+    {
+        foreach (var json in payloads)
+        {
+            await Sql($"SELECT outbox.put_message('{Name}', 'order', 'a', 'paid', '{json}')");
+        }
+    }
+
+    private async Task Handle<T>(JsonSerializerOptions? json = null)
+    {
+        await using var services = new ServiceCollection()
+            .AddLogging(RecordLog)
+            .AddSingleton(this)
+            .AddDbContext<Depot>(options => Configure(options))
+            .AddOutboxQueue<Depot>(Name, queue => queue.On<T, Printer<T>>("paid", json))
+            .BuildServiceProvider();
+        await services.HandleDueMessagesAsync(Name);
+    }
+
+    private sealed class Printer<T>(Reading test) : IQueueHandler<Depot, T>
+    {
+        public Task HandleAsync(Depot db, T payload, QueueMessage message, CancellationToken cancellationToken) =>
+            Task.FromResult(test.Add(db, $"{payload}"));
+    }
+
+    private sealed record Priced
+    {
+        public decimal UnitPrice { get; init; }
+        public int Count { get; init; }
+    }
+
+    private sealed class Named
+    {
+        public string Name { get; set; } = null!;
+    }
+
+    private sealed class PrivatelySet
+    {
+        public decimal UnitPrice { get; private set; }
+    }
+
+    private sealed record Optional(int Count = 0)
+    {
+        public decimal? UnitPrice { get; init; }
+        public string? Memo { get; init; }
+        public string Currency { get; init; } = "EUR";
+    }
+
+    private sealed record Marker
+    {
+        public bool IsUrgent => GetType() != typeof(Marker);
+    }
+
+    private sealed class Open
+    {
+        public int Count { get; init; }
+
+        [JsonExtensionData]
+        public Dictionary<string, JsonElement>? Rest { get; set; }
+    }
+
+    [JsonPolymorphic(TypeDiscriminatorPropertyName = "kind")]
+    [JsonDerivedType(typeof(Paid), "paid")]
+    private record Change;
+
+    private sealed record Paid : Change
+    {
+        public decimal Amount { get; init; }
+    }
+}
