@@ -39,8 +39,13 @@ internal sealed class BatchHandler(Setup setup, DbContextOptions<Store> options)
 internal sealed class Run(
     Setup setup, DbContextOptions<Store> options, Store db, QueueMessage message, CancellationToken cancellation)
 {
-    public Task AttemptAsync(Script script) =>
-        ListAsync(script.Attempts[Math.Min(message.Attempt, script.Attempts.Length) - 1]);
+    private Script payload = new([]);
+
+    public Task AttemptAsync(Script script)
+    {
+        payload = script;
+        return ListAsync(script.Attempts[Math.Min(message.Attempt, script.Attempts.Length) - 1]);
+    }
 
     private static async Task Quietly(Task task) => await task.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
 
@@ -77,6 +82,10 @@ internal sealed class Run(
             TimeSpan.FromMilliseconds(int.Parse(step.Text, CultureInfo.InvariantCulture))),
         "park" => throw new ParkException(step.Text),
 #endif
+        "wrap" => WrapAsync(step.Steps, error => new InvalidOperationException("wrapped", error)),
+        "group" => WrapAsync(step.Steps, error => new AggregateException(error)),
+        "spoil" => Do(() => Array.Fill(payload.Attempts, [])),
+        "child" => ChildAsync(),
         "note" => Do(() => Note(step.Text)),
         "exit" => Do(Process.GetCurrentProcess().Kill),
         _ => throw new NotSupportedException($"The step \"{step.Do}\" is unknown."),
@@ -86,6 +95,26 @@ internal sealed class Run(
     {
         action();
         return Task.CompletedTask;
+    }
+
+    // Process.Kill() would send SIGKILL.
+    private static async Task ChildAsync()
+    {
+        using var child = Process.Start("sleep", "600");
+        using var kill = Process.Start("sh", ["-c", $"kill -TERM {child.Id}"]);
+        await Task.WhenAll(child.WaitForExitAsync(), kill.WaitForExitAsync());
+    }
+
+    private async Task WrapAsync(Step[]? steps, Func<Exception, Exception> wrap)
+    {
+        try
+        {
+            await ListAsync(steps);
+        }
+        catch (Exception error)
+        {
+            throw wrap(error);
+        }
     }
 
     private void Add(string name) =>

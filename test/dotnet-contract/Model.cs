@@ -8,7 +8,7 @@ namespace Contract;
 internal sealed record Setup(
     string Host, int Port, string Database, string User, string Password, bool Pooler, int PoolSize,
     string Queue, int Concurrency, int? TimeoutMs, bool Lenient, string Gates,
-    int? PollMs, JsonElement Listen, int? BatchSize);
+    int? PollMs, JsonElement Listen, int? BatchSize, string? SecondQueue, bool TraceDriver);
 
 internal sealed record Script(Step[][] Attempts);
 

@@ -10,31 +10,41 @@ var connection = $"Host={setup.Host};Port={setup.Port};Database={setup.Database}
     $"Password={setup.Password};Maximum Pool Size={setup.PoolSize};No Reset On Close={setup.Pooler}";
 
 using var output = new Output();
+using var driverTraces = setup.TraceDriver ? DriverSpans.Trace() : null;
 var builder = Host.CreateEmptyApplicationBuilder(settings: null);
 builder.Logging.AddProvider(output);
 builder.Services.Configure<HostOptions>(host => host.ShutdownTimeout = TimeSpan.FromSeconds(1));
 builder.Services.AddSingleton(setup).AddDbContext<Store>(options => options.UseNpgsql(connection).UseOutbox());
-#if RELEASE_1_6_0
-builder.Services.AddOutboxQueue<Store, Handler>(setup.Queue, setup.Concurrency);
-#else
-if (setup.BatchSize is { } size)
+foreach (var name in new[] { setup.Queue, setup.SecondQueue }.OfType<string>())
 {
-    builder.Services.AddOutboxBatchQueue<Store, Script, BatchHandler>(setup.Queue, queue =>
-    {
-        Configure(queue);
-        queue.BatchSize = size;
-        queue.IgnoreUnknownTypes = setup.Lenient;
-        queue.On<Script>("run");
-    });
+    AddQueue(name);
 }
-else
+await builder.Build().RunAsync();
+
+#if RELEASE_1_6_0
+void AddQueue(string name) => builder.Services.AddOutboxQueue<Store, Handler>(name, setup.Concurrency);
+#else
+void AddQueue(string name)
 {
-    builder.Services.AddOutboxQueue<Store>(setup.Queue, queue =>
+    if (setup.BatchSize is { } size)
     {
-        Configure(queue);
-        queue.IgnoreUnknownTypes = setup.Lenient;
-        queue.On<Script, Handler>("run");
-    });
+        builder.Services.AddOutboxBatchQueue<Store, Script, BatchHandler>(name, queue =>
+        {
+            Configure(queue);
+            queue.BatchSize = size;
+            queue.IgnoreUnknownTypes = setup.Lenient;
+            queue.On<Script>("run");
+        });
+    }
+    else
+    {
+        builder.Services.AddOutboxQueue<Store>(name, queue =>
+        {
+            Configure(queue);
+            queue.IgnoreUnknownTypes = setup.Lenient;
+            queue.On<Script, Handler>("run");
+        });
+    }
 }
 
 void Configure(OutboxQueueOptions queue)
@@ -52,4 +62,3 @@ void Configure(OutboxQueueOptions queue)
     }
 }
 #endif
-await builder.Build().RunAsync();
