@@ -1,10 +1,15 @@
 // What becomes of the messages that were received for one handler. A single message is a batch of one.
 import type { OtherMessage } from '../core/message.js'
-import type { GivenBack } from '../core/sql.js'
-import { failure, steeringOf } from '../core/steering.js'
+import { readAgain, type GivenBack } from '../core/sql.js'
+import { failure, isRetryAfter, steeringOf } from '../core/steering.js'
 
 export function untried(messages: OtherMessage[], retryAfterMs?: number): GivenBack[] {
 	return messages.map(message => ({ message, error: null, retryAfterMs }))
+}
+
+/** An interrupted part is not halved, because each half could hang again. RetryAfter asks the whole batch to wait. */
+export function isHalvedAfter(error: unknown, part: OtherMessage[], wasInterrupted: boolean): boolean {
+	return part.length > 1 && !wasInterrupted && !isRetryAfter(error)
 }
 
 function aggregateOf({ aggregateType, aggregateId }: OtherMessage): string {
@@ -34,6 +39,10 @@ export class Batch {
 		return this.parts[0]
 	}
 
+	get hasWaitingParts(): boolean {
+		return this.parts.length > 1
+	}
+
 	committed(): void {
 		this.uncommitted -= this.parts.shift()!.length
 	}
@@ -45,16 +54,26 @@ export class Batch {
 		return part.length > 1 ? this.halve(part) : untried([...part, ...this.removeSuccessorsOf(part)])
 	}
 
-	/** An interrupted part is not halved, because each half could hang again. */
 	failed(error: unknown, wasInterrupted: boolean): GivenBack[] {
 		const part = this.parts.shift()!
-		const steering = steeringOf(error)
-		const isRetryAfter = steering !== undefined && !steering.park
 
 		this.firstFailure ??= { error }
-		if (part.length > 1 && !wasInterrupted && !isRetryAfter) return this.halve(part)
-		const others = isRetryAfter ? this.parts.splice(0).flat() : this.removeSuccessorsOf(part)
-		return [...part.map(message => failure(message, error)), ...untried(others, steering?.retryAfterMs)]
+		if (isHalvedAfter(error, part, wasInterrupted)) return this.halve(part)
+		const others = isRetryAfter(error) ? this.parts.splice(0).flat() : this.removeSuccessorsOf(part)
+		return [...part.map(message => failure(message, error)), ...untried(others, steeringOf(error)?.retryAfterMs)]
+	}
+
+	/**
+	 * Gives up the messages that wait for the current part to end, except for the later ones of its own aggregates.
+	 * Those cannot lapse while its transaction lasts, and give_back() would wait for that transaction.
+	 */
+	abandonWaiting(): GivenBack[] {
+		const part = this.parts.shift()!
+		const successors = this.removeSuccessorsOf(part)
+		const others = this.abandon()
+
+		this.parts = successors.length > 0 ? [part, successors] : [part]
+		return others
 	}
 
 	abandon(): GivenBack[] {
@@ -63,8 +82,9 @@ export class Batch {
 
 	private halve(part: OtherMessage[]): GivenBack[] {
 		const middle = Math.ceil(part.length / 2)
+		const unchanged = part.map(readAgain)
 
-		this.parts.unshift(part.slice(0, middle), part.slice(middle))
+		this.parts.unshift(unchanged.slice(0, middle), unchanged.slice(middle))
 		return []
 	}
 

@@ -9,9 +9,11 @@ import type { GiveBacks } from './give-backs.js'
 /** What the slots of a worker share. */
 export interface SlotSetup<Tx> extends AttemptSetup<Tx> {
 	giveBacks: GiveBacks<Tx>
+	leaseMs: number
 	isStopping(): boolean
 	onCommitted(): void
-	onFailed(): void
+	/** Makes the worker's loop send the give-backs. */
+	wake(): void
 	onDatabaseFailed(error: unknown): void
 }
 
@@ -35,6 +37,7 @@ export class Slot<Tx> {
 
 	private async tryPart(batch: Batch, messages: OtherMessage[]): Promise<void> {
 		const attempt = new Attempt(this.setup, messages)
+		const timer = batch.hasWaitingParts ? this.giveBackInTime(batch) : undefined
 
 		this.attempt = attempt
 		try {
@@ -44,10 +47,23 @@ export class Slot<Tx> {
 		} catch (error) {
 			if (attempt.hasBegun) this.handlerFailed(batch, attempt, error)
 			else this.couldNotBegin(batch, error)
-			this.setup.onFailed()
+			this.setup.wake()
 		} finally {
+			clearTimeout(timer)
 			this.attempt = undefined
 		}
+	}
+
+	/** The parts that wait for the current one would lose an attempt when their lease lapses, so they go back first. */
+	private giveBackInTime(batch: Batch): NodeJS.Timeout | undefined {
+		const leftMs = this.receivedAt + this.setup.leaseMs / 2 - performance.now()
+		const giveBack = () => {
+			this.setup.giveBacks.add(batch.abandonWaiting())
+			this.setup.wake()
+		}
+
+		if (leftMs > 0) return setTimeout(giveBack, leftMs)
+		giveBack()
 	}
 
 	private couldNotBegin(batch: Batch, error: unknown): void {
