@@ -1,8 +1,12 @@
 // Waiting with a limit.
+import { setImmediate } from 'node:timers'
 
 /** Node.js fires a longer timer at once. */
 export const MAX_TIMER_MS = 2 ** 31 - 1
 const LAST_CHANCE_MS = 500
+
+/** This is setImmediate() as it was at the start, because a test's fake timers must not stop a transaction. */
+export const inNextTurn: (callback: () => void) => unknown = setImmediate
 
 /** Waits for the promise, but no longer than this. It returns undefined if the time has run out. */
 export async function within<Value>(ms: number, promise: Promise<Value>): Promise<Value | undefined> {

@@ -11,7 +11,7 @@ export interface CallbackClient<Tx> extends Omit<Adapter<Tx>, 'queryAlone' | 'tr
 	/** If there is a seal, the statements of `tx` should pass it. */
 	inTransaction<Result>(work: (tx: Tx) => Promise<Result>, session: Session, seal?: Seal): Promise<Result>
 	/** Runs a transaction so that the session finds its connection. */
-	watch?<Result>(session: Session, transaction: () => Result): Result
+	watch?<Result>(session: Session, transaction: () => Promise<Result>): Promise<Result>
 }
 
 export function callbackAdapter<Tx>(client: CallbackClient<Tx>): Adapter<Tx> {
