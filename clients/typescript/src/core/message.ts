@@ -65,7 +65,7 @@ export interface OtherMessage extends MessageFields {
 
 /**
  * Handles a message in the transaction `tx`, which commits when the handler resolves. If the handler throws, the
- * transaction rolls back, and the queue retries the message.
+ * transaction rolls back, and the queue retries the message. If it returns a list, each member is awaited.
  * `signal` aborts if the transaction is lost or times out while the handler runs, and when a stop has run out of time.
  */
 export type Handler<Received, Tx> = (message: Received, tx: Tx, signal: AbortSignal) => unknown

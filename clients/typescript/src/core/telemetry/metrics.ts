@@ -32,6 +32,6 @@ export function measure(
 	const attributes = attributesOf(queue)
 
 	instrumentsOf.set(meter, instruments)
-	instruments.consumed.add(messageCount, attributes)
+	if (messageCount > 0) instruments.consumed.add(messageCount, attributes)
 	instruments.duration.record(seconds, failure ? { ...attributes, 'error.type': typeOf(failure.error) } : attributes)
 }
