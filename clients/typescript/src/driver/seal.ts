@@ -43,10 +43,10 @@ function statementsOf(text: string): Statement[] {
 }
 
 export class Seal {
+	/** A ROLLBACK right after a COMMIT, as in a "finally" block, undoes nothing. */
+	hasJustCommitted = false
 	private isClosed = false
 	private hasRolledBack = false
-	/** A ROLLBACK right after a COMMIT, as in a "finally" block, undoes nothing. */
-	private hasJustCommitted = false
 	private sent = 0
 	private succeeded = 0
 
@@ -111,9 +111,14 @@ export class Seal {
 	}
 }
 
-/** Returns a view of the object, in which these members are replaced. */
+/** Returns a view of the object, in which these members are replaced. A test's spy replaces them only in the view. */
 export function overriding<Target extends object>(target: Target, members: object): Target {
+	const ownerOf = (name: string | symbol) => (Object.hasOwn(members, name) ? members : target)
+
 	return new Proxy(target, {
-		get: (_, name): unknown => Reflect.get(Object.hasOwn(members, name) ? members : target, name),
+		get: (_, name): unknown => Reflect.get(ownerOf(name), name),
+		set: (_, name, value) => Reflect.set(ownerOf(name), name, value),
+		defineProperty: (_, name, property) => Reflect.defineProperty(ownerOf(name), name, property),
+		getOwnPropertyDescriptor: (_, name) => Reflect.getOwnPropertyDescriptor(ownerOf(name), name),
 	})
 }

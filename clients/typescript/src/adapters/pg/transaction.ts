@@ -9,12 +9,32 @@ function isFunction(value: unknown): value is Callback {
 	return typeof value === 'function'
 }
 
+/** A promise that knows whether anybody has awaited it. Only for a subclass does `await` call then(). */
+class Answer extends Promise<unknown> {
+	static override readonly [Symbol.species] = Promise
+	isAwaited = false
+
+	override then<Fulfilled, Rejected>(
+		onFulfilled?: ((value: unknown) => Fulfilled | PromiseLike<Fulfilled>) | null,
+		onRejected?: ((error: unknown) => Rejected | PromiseLike<Rejected>) | null,
+	): Promise<Fulfilled | Rejected> {
+		this.isAwaited = true
+		return super.then(onFulfilled, onRejected)
+	}
+
+	/** Hears of a failure without awaiting the answer. The rejection then does not end the process. */
+	onFailure(callback: (error: unknown) => void): void {
+		super.then(undefined, callback)
+	}
+}
+
 /** The caller begins the transaction. It must call leave() before it releases the client. */
 export class PgTransaction<Client extends PgClient> {
 	/** The client as the handler gets it. It is of no use once the transaction is over. */
 	readonly handle: Client
 	private readonly seal: Seal
 	private hasEnded = false
+	private readonly failures: { answer: Answer; error: unknown }[] = []
 	private readonly onError = (error: unknown) => this.session.lost(error)
 
 	constructor(
@@ -31,6 +51,7 @@ export class PgTransaction<Client extends PgClient> {
 	async commit(): Promise<object> {
 		this.seal.close()
 		this.seal.checkNotRolledBack()
+		this.checkFailuresWereAwaited()
 		const result = await this.end('COMMIT')
 
 		if (result.command === 'ROLLBACK') throw new Error('the transaction was aborted by a caught SQL error')
@@ -47,6 +68,20 @@ export class PgTransaction<Client extends PgClient> {
 		this.seal.close()
 		if (!this.hasEnded) destroy(this.client)
 		this.client.removeListener('error', this.onError)
+	}
+
+	/** A statement can fail before it reaches the server, which would then commit the rest. */
+	private checkFailuresWereAwaited(): void {
+		const unnoticed = this.failures.find(({ answer }) => !answer.isAwaited)
+
+		if (unnoticed) throw unnoticed.error
+	}
+
+	private watch(result: Promise<unknown>): Answer {
+		const answer = new Answer((resolve, reject) => void this.session.expect(result).then(resolve, reject))
+
+		answer.onFailure(error => this.failures.push({ answer, error }))
+		return answer
 	}
 
 	private async end(statement: string): Promise<{ command?: string }> {
@@ -77,6 +112,6 @@ export class PgTransaction<Client extends PgClient> {
 		}
 
 		const result = this.client.query(query, ...rest)
-		return givesPromise ? this.session.expect(result as Promise<unknown>) : result
+		return givesPromise ? this.watch(result as Promise<unknown>) : result
 	}
 }

@@ -62,6 +62,7 @@ function sealScope(tx: PostgresTransaction, seal: Seal, session: Session): Postg
 		begin: nesting(tx.begin),
 		// After this call, sql.begin() would resolve without a commit. So it must be followed by the check.
 		rollback() {
+			if (seal.hasJustCommitted) return Promise.resolve()
 			seal.noteSent()
 			return tx.rollback()
 		},

@@ -41,6 +41,8 @@ export class Operations {
 	private readonly running = new Set<Promise<unknown>>()
 	/** A method of an extension can return an operation that is watched already. */
 	private readonly watched = new WeakSet<object>()
+	/** Each target has one view, so that a test's spy on a model stays. */
+	private readonly views = new WeakMap<Members, Members>()
 	private mayStillRun = false
 
 	constructor(
@@ -50,19 +52,8 @@ export class Operations {
 
 	/** Seals a transaction or one of its models. The methods of an extension get the proxy as `this`. */
 	sealed<Target>(target: Target): Target {
-		const get = (members: Members, name: string | symbol) => {
-			const member = members[name]
-
-			if (typeof name === 'symbol' || name.startsWith('_') || name === 'constructor') return member
-			if (isModel(member)) return this.sealed(member)
-			if (typeof member !== 'function') return member
-			if (RAW.test(name)) return (...parameters: unknown[]) => this.raw(members, name, parameters)
-			if (name === '$transaction') return (...parameters: unknown[]) => this.nest(members, parameters)
-			return (...parameters: unknown[]) => this.watch((member as Call).apply(proxy, parameters))
-		}
-		const proxy = new Proxy(target as Members, { get })
-
-		return proxy as Target
+		if (!this.views.has(target as Members)) this.views.set(target as Members, this.viewOf(target as Members))
+		return this.views.get(target as Members) as Target
 	}
 
 	/**
@@ -74,6 +65,40 @@ export class Operations {
 		while (this.mayStillRun) {
 			this.mayStillRun = await tx.$queryRawUnsafe(CHECK).then(() => false, isQueryTimeout)
 		}
+	}
+
+	private viewOf(target: Members): Members {
+		// A spy calls the method that it has replaced, so it must stay in the view.
+		const spies = new Map<string | symbol, unknown>()
+
+		function keepSpy(name: string | symbol, value: unknown): boolean {
+			const isMethod = typeof target[name] === 'function'
+
+			if (isMethod) spies.set(name, value)
+			return isMethod
+		}
+		const view: Members = new Proxy(target, {
+			get: (_, name) => spies.get(name) ?? this.sealedMember(target, view, name),
+			set: (_, name, value) => keepSpy(name, value) || Reflect.set(target, name, value),
+			defineProperty: (_, name, property) =>
+				keepSpy(name, property.value) || Reflect.defineProperty(target, name, property),
+			deleteProperty: (_, name) => spies.delete(name) || Reflect.deleteProperty(target, name),
+		})
+
+		return view
+	}
+
+	private sealedMember(target: Members, view: Members, name: string | symbol): unknown {
+		const member = target[name]
+
+		if (typeof name === 'symbol' || name.startsWith('_') || name === 'constructor') return member
+		if (isModel(member)) return this.sealed(member)
+		if (typeof member !== 'function') return member
+		// The extension for read replicas takes a transaction of Prisma 7 for the client, and would leave it.
+		if (name === '$primary') return () => view
+		if (RAW.test(name)) return (...parameters: unknown[]) => this.raw(target, name, parameters)
+		if (name === '$transaction') return (...parameters: unknown[]) => this.nest(target, parameters)
+		return (...parameters: unknown[]) => this.watch((member as Call).apply(view, parameters))
 	}
 
 	private nest(tx: Members, [work, ...rest]: unknown[]): unknown {
