@@ -80,7 +80,7 @@ export function kyselyAdapter<DB>(db: Kysely<DB>, pool: PoolEvents | null): Adap
 		poolSize: sizeOf(pool),
 		isInProcess: db.getExecutor().adapter.supportsMultipleConnections === false,
 		watch: pool ? watchPool(pool).watch : undefined,
-		openListener: pool ? pgListener(() => pool) : undefined,
+		openListener: pool ? pgListener(pool) : undefined,
 		isOutsideTransaction: tx => !tx.isTransaction,
 
 		async query(tx, statement, values) {

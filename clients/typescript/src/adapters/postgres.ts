@@ -1,5 +1,5 @@
 import type postgres from 'postgres'
-import type { Adapter, ListenConnection } from '../driver/driver.js'
+import { listenerOfClient, type Adapter, type ListenConnection } from '../driver/driver.js'
 import { pooledAdapter } from './postgres/pooled.js'
 
 /** With these options and the application's others, postgres.js makes the connection of its own `sql.listen()`. */
@@ -36,6 +36,7 @@ export function postgresAdapter<Types extends Record<string, unknown>>(
 	return {
 		...pooledAdapter(sql),
 		// Without the application's options, as from a mock, postgres.js would connect to its default server.
-		openListener: (...listeners) => (sql.options?.host ? openListener(sql.options, ...listeners) : undefined),
+		openListener: listenerOfClient(sql, (...listeners) =>
+			sql.options?.host ? openListener(sql.options, ...listeners) : undefined),
 	}
 }

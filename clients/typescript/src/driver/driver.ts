@@ -20,6 +20,22 @@ export interface Adapter<Tx> {
 		| undefined
 }
 
+/** What only the library's own adapters tell. */
+export interface OwnAdapter<Tx> extends Adapter<Tx> {
+	/** What the adapter cannot honour. It is logged when a worker or a drain starts. */
+	warning?: string | undefined
+}
+
+/** Marks an adapter's openListener() with the client whose settings it uses. All adapters of that client share it. */
+export function listenerOfClient(client: object, open: NonNullable<Adapter<never>['openListener']>): typeof open {
+	return Object.assign(open, { client })
+}
+
+/** Returns what identifies the listener of an adapter. */
+export function listenerKeyOf(adapter: Pick<Adapter<never>, 'openListener'>): object {
+	return (adapter.openListener as { client?: object } | undefined)?.client ?? adapter
+}
+
 /** A connection in autocommit that serves nothing else. */
 export interface ListenConnection {
 	/** Connects, and returns the process id that the driver has got at the start of the connection. */

@@ -1,5 +1,5 @@
 // A listener's connection with the settings of a pool of node-postgres.
-import type { Adapter } from '../../driver/driver.js'
+import { listenerOfClient, type Adapter } from '../../driver/driver.js'
 import { destroy, type PgClient } from './pool.js'
 
 interface Client {
@@ -17,8 +17,8 @@ interface Pool {
 }
 
 /** `poolOf` is called for each connection, because TypeORM makes its pool later than its adapter. */
-export function pgListener(poolOf: () => unknown): Adapter<never>['openListener'] {
-	return (onNotification, onLost) => {
+export function pgListener(owner: object, poolOf: () => unknown = () => owner): Adapter<never>['openListener'] {
+	return listenerOfClient(owner, (onNotification, onLost) => {
 		const { Client, options } = (poolOf() ?? {}) as Pool
 		// The pool connects like this, too. A copy of the options would lack the password, which is hidden.
 		const client = Client && options && new Client(options)
@@ -35,5 +35,5 @@ export function pgListener(poolOf: () => unknown): Adapter<never>['openListener'
 			query: async statement => (await client.query(statement)).rows,
 			close: () => destroy(client),
 		}
-	}
+	})
 }
