@@ -34,4 +34,8 @@ export default defineConfig(js.configs.recommended, ts.configs.recommendedTypeCh
 	rules: {
 		'@typescript-eslint/no-floating-promises': ['error', { allowForKnownSafeCalls: [calledByTheRunner] }],
 	},
+}, {
+	files: ['test/jest.test.cjs'],
+	extends: [ts.configs.disableTypeChecked],
+	rules: { '@typescript-eslint/no-require-imports': 'off' },
 })

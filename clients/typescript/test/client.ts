@@ -9,6 +9,8 @@ export interface Client<Tx = unknown> {
 	transaction(work: (tx: Tx) => Promise<unknown>): Promise<unknown>
 	/** Inserts a row into the table "effects". */
 	write(tx: Tx, name: string): Promise<unknown>
+	/** Returns the same as a query that lacks its execute(), if the client needs that call. */
+	build?(tx: Tx, name: string): unknown
 	close(): Promise<unknown>
 }
 

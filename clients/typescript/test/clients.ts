@@ -40,6 +40,7 @@ export const clients = {
 		return client(kyselyAdapter(db, pool), {
 			transaction: work => db.transaction().execute(work),
 			write: (tx, name) => tx.insertInto('effects').values({ name }).execute(),
+			build: (tx, name) => tx.insertInto('effects').values({ name }),
 			close: () => db.destroy(),
 		})
 	},
@@ -70,6 +71,7 @@ export const clients = {
 		return client(typeormAdapter(db), {
 			transaction: work => db.transaction(work),
 			write: (tx, name) => tx.createQueryBuilder().insert().into('effects', ['name']).values({ name }).execute(),
+			build: (tx, name) => tx.createQueryBuilder().insert().into('effects', ['name']).values({ name }),
 			close: () => db.destroy(),
 		})
 	},

@@ -79,12 +79,13 @@ export class Fixture {
 
 	/** The superuser connects to `url`, and the client to `options.url`, if that is given. */
 	static async begin(t: TestContext, url: string, connect: Connect, options: OutboxOptions & { url?: string } = {}) {
+		const { url: clientUrl = url, ...outboxOptions } = options
 		const f = new Fixture(url)
 		const write = (line: string) => f.log.push(line)
 
 		await f.subscribe()
-		f.client = await connect(options.url ?? url)
-		f.outbox = new Outbox(f.client.adapter, { logger: { error: write, warn: write }, ...options })
+		f.client = await connect(clientUrl)
+		f.outbox = new Outbox(f.client.adapter, { logger: { error: write, warn: write }, ...outboxOptions })
 		t.after(async () => {
 			f.openGate()
 			await Promise.all(f.workers.map(worker => worker.stop()))

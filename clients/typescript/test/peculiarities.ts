@@ -3,22 +3,32 @@
 import assert from 'node:assert/strict'
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { it, type TestContext } from 'node:test'
-import { setImmediate as nextTurn } from 'node:timers/promises'
+import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises'
 import { PrismaPg } from '@prisma/adapter-pg'
+import { readReplicas } from '@prisma/extension-read-replicas'
+import { sql } from 'drizzle-orm'
+import { drizzle, type NodePgDatabase } from 'drizzle-orm/node-postgres'
+import { withReplicas } from 'drizzle-orm/pg-core'
+import { drizzle as oldDrizzle } from 'drizzle-orm-0.33/node-postgres'
+import { spyOn } from 'jest-mock'
 import type { Transaction } from 'kysely'
 import pg from 'pg'
 import type { Message } from 'pg-outbox-client'
+import { drizzleAdapter } from 'pg-outbox-client/drizzle'
 import { prismaAdapter } from 'pg-outbox-client/prisma'
 import { typeormAdapter } from 'pg-outbox-client/typeorm'
 import type { TransactionSql } from 'postgres'
 import { DataSource, type EntityManager, type EntitySubscriberInterface } from 'typeorm'
 import { Prisma, PrismaClient } from '../build/prisma/client.ts'
-import { client } from './client.ts'
+import { client, onPool } from './client.ts'
 import { clients } from './clients.ts'
-import { extensionUrl, Fixture, until, type Connect } from './fixture.ts'
+import { changeUrl, extensionUrl, Fixture, until, type Connect } from './fixture.ts'
 import { Link } from './link.ts'
 
 type Work<Tx> = (f: Fixture, tx: Tx, message: Message) => unknown
+
+/** The worker gives a statement 8 seconds, and looks every 3 seconds. */
+const LONGER_THAN_SILENCE_MS = 13_000
 
 /** Drains one message, whose handler writes and then does the work. It returns the effects and the error. */
 async function outcomeOf<Tx>(t: TestContext, connect: Connect, work: Work<Tx>) {
@@ -78,6 +88,46 @@ function ofPg() {
 			tx.release()
 		}))
 
+	it("pg: lets a test spy on query(), and keeps the spy from the pool's next user", async t => {
+		const f = await Fixture.begin(t, extensionUrl, clients.pg)
+		const spies: { mock: { calls: unknown[] } }[] = []
+
+		async function placed(message: Message, tx: unknown) {
+			spies.push(spyOn(tx as pg.PoolClient, 'query'), t.mock.method(tx as pg.PoolClient, 'query'))
+			await f.record(message, tx)
+			await f.send(tx, 'COMMIT')
+			if (message.aggregateId === 'b') throw new Error('no stock')
+		}
+		await f.put('a/placed', 'b/placed')
+		await assert.rejects(f.outbox.drain(f.queue, { placed }), /no stock/)
+		assert.deepEqual(await f.effects(), ['a/placed'])
+		assert.deepEqual(spies.map(spy => spy.mock.calls.length), [2, 2, 2, 2])
+	})
+
+	const unsendable = (tx: pg.PoolClient) => tx.query('SELECT $1::jsonb', [{ total: 1n }])
+
+	it('pg: fails the attempt if a query that nobody awaits cannot be sent', async t => {
+		const { effects, error } = await outcomeOf<pg.PoolClient>(t, clients.pg, async (_, tx) => {
+			void unsendable(tx)
+			await tx.query('SELECT 1')
+		})
+
+		assert.deepEqual(effects, [])
+		assert.match(String(error), /serialize a BigInt/)
+	})
+
+	it('pg: commits if the handler has caught the error of such a query', async t => {
+		const outcome = await outcomeOf<pg.PoolClient>(t, clients.pg, async (_, tx) => {
+			const early = unsendable(tx)
+
+			unsendable(tx).catch(() => {})
+			await tx.query('SELECT 1')
+			await assert.rejects(async () => await early)
+		})
+
+		assert.deepEqual(outcome, { effects: ['a/placed'], error: undefined })
+	})
+
 	it('pg: finds a COMMIT among other statements, and changes nothing else', t =>
 		staysSealed<pg.PoolClient>(t, clients.pg, async (_, tx) => {
 			const results: unknown = await tx.query(`BEGIN;
@@ -115,6 +165,51 @@ function ofPostgres() {
 
 		assert.deepEqual(effects, [])
 		assert.match(String(error), /rolled back/)
+	})
+}
+
+/** This database has no outbox and no tables, so each statement that reaches it fails. */
+const replicaUrl = changeUrl(extensionUrl, { pathname: 'bare' })
+
+function ofDrizzle() {
+	it('Drizzle: seals version 0.33', t => {
+		const connect = (url: string) => {
+			const pool = new pg.Pool({ connectionString: url })
+			const write = (tx: unknown, name: string) =>
+				(tx as NodePgDatabase).execute(sql`INSERT INTO effects (name) VALUES (${name})`)
+
+			return { ...onPool(pool), adapter: drizzleAdapter(oldDrizzle(pool) as never), write }
+		}
+
+		return staysSealed(t, connect, (f, tx) => f.send(tx, 'COMMIT'))
+	})
+
+	it('Drizzle: warns once of a driver that it cannot seal, and works with it', async t => {
+		const single = new pg.Client(extensionUrl)
+		const adapter = drizzleAdapter(oldDrizzle(single) as never)
+		const f = await Fixture.begin(t, extensionUrl, url => ({ ...clients.pg(url), adapter }))
+
+		await single.connect()
+		t.after(() => single.end())
+		await f.put('a/placed')
+		assert.equal(await f.outbox.drain(f.queue, { placed() {} }), 1)
+		await f.outbox.drain(f.queue, {})
+		assert.deepEqual(f.log.map(line => line.includes('needs a pg.Pool')), [true])
+	})
+
+	it('Drizzle: seals withReplicas(), and uses only the primary', t => {
+		const adapter = (url: string) => drizzleAdapter(withReplicas(drizzle(url), [drizzle(replicaUrl)]))
+		const connect = (url: string) => ({ ...clients.drizzle_pg(url), adapter: adapter(url) })
+
+		return staysSealed(t, connect, (f, tx) => f.send(tx, 'COMMIT'))
+	})
+
+	it('Drizzle: warns of an event that is enqueued through a transaction that has ended', async t => {
+		const f = await Fixture.begin(t, extensionUrl, clients.drizzle_pg)
+		const kept = await f.client.transaction(tx => Promise.resolve(tx))
+
+		await f.outbox.enqueue(kept, f.event('a/placed'))
+		assert.match(f.log.join(), /enqueued outside a transaction/)
 	})
 }
 
@@ -192,6 +287,32 @@ function ofPrisma() {
 			assert.equal(await tx.effect.count({ where }), 0)
 			assert.equal((await created).loud, where.name.toUpperCase())
 			await tx.commit()
+		})
+	})
+
+	it('Prisma: lets a test spy on a raw query and on a model', async t => {
+		const outcome = await outcomeOf<PrismaClient>(t, clients.prisma, async (f, tx, message) => {
+			const spies = [spyOn(tx, '$executeRawUnsafe'), spyOn(tx.effect, 'create')]
+
+			await tx.$executeRawUnsafe('COMMIT')
+			await f.record(message, tx)
+			assert.deepEqual(spies.map(spy => spy.mock.calls.length), [1, 1])
+			spies.forEach(spy => spy.mockRestore())
+			await f.record(message, tx)
+		})
+
+		assert.deepEqual(outcome, { effects: ['a/placed', 'a/placed', 'a/placed'], error: undefined })
+	})
+
+	it('Prisma: reads no replica, and keeps $primary() in the transaction', t => {
+		const open = (connectionString: string) => new PrismaClient({ adapter: new PrismaPg({ connectionString }) })
+		const db = open(extensionUrl).$extends(readReplicas({ replicas: [open(replicaUrl)] }))
+		const connect = (url: string) =>
+			({ ...clients.prisma(url), adapter: prismaAdapter(db), close: () => db.$disconnect() })
+
+		return staysSealed<typeof db>(t, connect, async (f, tx, message) => {
+			await tx.effect.count()
+			await f.record(message, tx.$primary())
 		})
 	})
 
@@ -294,6 +415,14 @@ function ofTypeorm() {
 		assert.deepEqual([await f.effects(), await f.stored('id')], [[], []])
 	})
 
+	it('TypeORM: uses only the primary of its replication', async t => {
+		const replication = { master: { url: extensionUrl }, slaves: [{ url: replicaUrl }] }
+		const db = await new DataSource({ type: 'postgres', replication }).initialize()
+		const outcome = await outcomeOf(t, () => onDataSource(db), (f, tx) => f.send(tx, 'SELECT FROM effects'))
+
+		assert.deepEqual(outcome, { effects: ['a/placed'], error: undefined })
+	})
+
 	it('TypeORM: commits although the handler has left a savepoint open', async t => {
 		const outcome = await outcomeOf<EntityManager>(t, clients.typeorm, (_, tx) => tx.queryRunner!.startTransaction())
 
@@ -316,7 +445,59 @@ function ofTypeorm() {
 export function peculiarities(): void {
 	ofPg()
 	ofPostgres()
+	ofDrizzle()
 	ofKysely()
 	ofPrisma()
 	ofTypeorm()
+}
+
+/** These tests wait for the worker's deadlines, so they run side by side. */
+export function slowPeculiarities(): void {
+	for (const hasPool of [true, false]) {
+		const name = `Prisma ${hasPool ? 'with' : 'without'} its pool`
+
+		it(`${name}: waits for an extension that takes long`, async t => {
+			const pool = new pg.Pool({ connectionString: extensionUrl })
+			const db = new PrismaClient({ adapter: new PrismaPg(pool) }).$extends({
+				query: {
+					effect: { create: ({ args, query }) => sleep(LONGER_THAN_SILENCE_MS).then(() => query(args)) },
+				},
+			})
+			const adapter = prismaAdapter(db, hasPool ? { pool } : {})
+			const f = await Fixture.begin(t, extensionUrl, url => ({ ...clients.prisma(url), adapter }))
+
+			t.after(() => pool.end())
+			await f.put('a/placed')
+			f.work({ placed: f.record })
+			await until(async () => f.log.length + (await f.effects()).length > 0, true)
+			assert.deepEqual([await f.effects(), f.log], [['a/placed'], []])
+		})
+
+		it(`${name}: ends a session that has never got a statement`, async t => {
+			const link = new Link(extensionUrl)
+			const pool = new pg.Pool({ connectionString: await link.listen() }).on('error', () => {})
+			const db = new PrismaClient({ adapter: new PrismaPg(pool) })
+			const adapter = hasPool ? prismaAdapter(db.$extends({}), { pool }) : prismaAdapter(db)
+			const f = await Fixture.begin(t, extensionUrl, url => ({ ...clients.prisma(url), adapter }))
+
+			t.after(() => link.cut())
+			link.losesAt = 'INSERT'
+			await f.put('a/placed')
+			f.work({ placed: f.record })
+			await until(f.effects, ['a/placed#2'])
+			assert.match(f.log.join(), /connection is silent/)
+		})
+	}
+
+	it('Prisma: logs no failure while slow handlers fill a pool whose size it does not know', async t => {
+		const db = new PrismaClient({ adapter: new PrismaPg({ connectionString: extensionUrl, max: 2 }) })
+		const connect = (url: string) =>
+			({ ...clients.prisma(url), adapter: prismaAdapter(db), close: () => db.$disconnect() })
+		const f = await Fixture.begin(t, extensionUrl, connect)
+
+		await f.put('a/placed', 'b/placed')
+		f.work({ placed: (message, tx) => sleep(LONGER_THAN_SILENCE_MS).then(() => f.record(message, tx)) })
+		await until(async () => (await f.effects()).sort(), ['a/placed', 'b/placed'])
+		assert.deepEqual(f.log, [])
+	})
 }

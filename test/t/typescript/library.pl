@@ -1,6 +1,6 @@
 # The TypeScript library: its package builds, passes tsc and ESLint, and passes the tests in clients/typescript/test
 # on real servers. A new project installs the packed file, and runs the first program of docs/typescript.md.
-# The page's code for NestJS and PGlite runs in test/nestjs.
+# The page's code for NestJS and PGlite runs in test/nestjs. So do the programs of that page in release 1.7.0.
 # Its API is compared with those of its first and its last release.
 # test/t/libraries/typescript.pl tests what all libraries promise.
 
@@ -11,6 +11,7 @@ use IPC::Run;
 use JSON::PP;
 use OutboxDocs;
 use OutboxNode;
+use OutboxRelease qw(released_blocks);
 use OutboxSource;
 use OutboxTest;
 use OutboxTypescript;
@@ -101,6 +102,9 @@ run_in($library, "test/$_.test.ts passes",
 	qw(timeout 400 node --experimental-strip-types --test-reporter=spec), "test/$_.test.ts")
   foreach qw(compatible pglite casts);
 
+run_in($library, 'test/jest.test.cjs passes',
+	qw(timeout 400 node_modules/.bin/jest --runInBand --config test/jest.config.json));
+
 # Node.js 20 cannot strip types.
 run_in($library, 'the tests compile to JavaScript',
 	$tsc, qw(--project test --noCheck --noEmit false --rewriteRelativeImportExtensions --outDir compiled));
@@ -168,11 +172,13 @@ is("@imports", '', 'the declarations need only the client that is used');
 
 mkdir("$project/node_modules/\@types") or die "mkdir: $!";
 symlink("$library/node_modules/$_", "$project/node_modules/$_") or die "symlink: $!"
-  foreach qw(pg @types/pg @types/node);
+  foreach qw(pg @types/pg @types/node @opentelemetry);
 
-my @blocks = blocks('docs/typescript.md');
-my ($migration) = grep { $_->{language} eq 'sql' } @blocks;
-my ($program) = grep { $_->{language} eq 'ts' } @blocks;
+# Programs that were copied from the page of 1.7.0 keep working.
+my %blocks_of = (
+	today => [ blocks('docs/typescript.md') ],
+	released => [ released_blocks('1.7.0', 'docs/typescript.md') ]);
+my ($migration) = grep { $_->{language} eq 'sql' } @{ $blocks_of{today} };
 my %installer_of = (extension => 'NONE', kit => 'owner');
 
 like(page_text('docs/typescript.md'), qr/migration as the role that installed/,
@@ -180,9 +186,15 @@ like(page_text('docs/typescript.md'), qr/migration as the role that installed/,
 like(page_text('docs/typescript.md'), qr/Don't pass a Prisma client whose extension opens a transaction/,
 	"... and warns of the extension for Prisma that takes a handler's writes out of its transaction");
 
-append_to_file("$project/app.$_", $program->{text}) foreach qw(mts cts);
+foreach my $page (keys %blocks_of)
+{
+	my ($program) = grep { $_->{language} eq 'ts' } @{ $blocks_of{$page} };
+
+	append_to_file("$project/$page.$_", $program->{text}) foreach qw(mts cts);
+}
 run_in($project, "the page's program compiles with only pg installed",
-	$tsc, qw(--strict --skipDefaultLibCheck --module node16 --lib es2022 --types node app.mts app.cts));
+	$tsc, qw(--strict --skipDefaultLibCheck --module node16 --lib es2022 --types node),
+	glob('{today,released}.{mts,cts}'));
 
 foreach my $name (qw(extension kit))
 {
@@ -190,7 +202,7 @@ foreach my $name (qw(extension kit))
 
 	$node{$name}->safe_psql('postgres', "SET ROLE $installer_of{$name}; $migration->{text}");
 	local $ENV{DATABASE_URL} = url_of($node{$name}->port, 'postgres');
-	foreach my $file (qw(app.mjs app.cjs))
+	foreach my $file (glob('{today,released}.{mjs,cjs}'))
 	{
 		my $app = IPC::Run::start([ qw(setpriv --pdeathsig KILL), $oldest_node, "$project/$file" ],
 			'<', '/dev/null', '>', "$project/log", '2>&1');
@@ -206,28 +218,67 @@ foreach my $name (qw(extension kit))
 
 # ------------------------------------------------- the page's other programs
 
+# The page has only the statements for telemetry and for batches. This is the program around them.
+foreach my $page (sort keys %blocks_of)
+{
+	my ($telemetry) = grep { $_->{text} =~ /\bopenTelemetry\b/ } @{ $blocks_of{$page} };
+	my ($batches) = grep { $_->{text} =~ /\bworkInBatches\b/ } @{ $blocks_of{$page} };
+
+	append_to_file("$project/$page-batches.mjs", <<"JS");
+import pg from 'pg'
+import { Outbox } from 'pg-outbox-client'
+import { pgAdapter } from 'pg-outbox-client/pg'
+import { setTimeout as sleep } from 'node:timers/promises'
+
+const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL, allowExitOnIdle: true })
+const pino = { error: console.error, warn: console.error }
+$telemetry->{text}
+const worker = $batches->{text}
+const event = { aggregateType: 'order', aggregateId: '$page', eventType: 'placed', payload: { total: 1 } }
+
+await outbox.putMessage('billing', event)
+while ((await pool.query("SELECT FROM invoices WHERE order_id = '$page'")).rowCount === 0) await sleep(25)
+await worker.stop()
+JS
+	local $ENV{DATABASE_URL} = url_of($node{extension}->port, 'postgres');
+	is_deeply([ run_command([ qw(timeout 120), $oldest_node, "$project/$page-batches.mjs" ]) ], [ '', '' ],
+		"$page: the batch handler runs with telemetry, without a complaint");
+	is($node{extension}->safe_psql('postgres', "SELECT count(*) FROM invoices WHERE order_id = '$page'"), 1,
+		'... and has its effect');
+}
+
 my $nest = npm_folder('test/nestjs');
 my %marker_of = ('billing.ts' => '@nestjs/common', 'billing.test.ts' => '@electric-sql/pglite');
 
-foreach my $file (keys %marker_of)
+foreach my $page (keys %blocks_of)
 {
-	append_to_file("$nest/$file", $_->{text}) foreach grep { $_->{text} =~ /from '\Q$marker_of{$file}\E'/ } @blocks;
+	system_or_bail('mkdir', "$nest/$page");
+	system_or_bail('cp', "$nest/main.ts", "$nest/$page");
+	foreach my $file (keys %marker_of)
+	{
+		append_to_file("$nest/$page/$file", $_->{text})
+		  foreach grep { $_->{text} =~ /from '\Q$marker_of{$file}\E'/ } @{ $blocks_of{$page} };
+	}
 }
+unlink("$nest/main.ts") or die "unlink: $!";
 system_or_bail('cp', '-R', $installed, "$nest/node_modules");
 system_or_bail('cp', kit_file(), "$nest/outbox-source.sql");
 run_in($nest, "the page's provider for NestJS and its test compile", $tsc);
-my $testing = start_in($nest, "the page's test passes on PGlite", qw(timeout 400 node billing.test.js));
+my @testing = map { start_in($nest, "$_: the test passes on PGlite", qw(timeout 400 node), "$_/billing.test.js") }
+  sort keys %blocks_of;
 
-foreach my $name (qw(extension kit))
+foreach my $run ([qw(today extension)], [qw(today kit)], [qw(released extension)])
 {
+	my ($page, $name) = @$run;
 	my $node = $node{$name};
-	my $log = "$nest/$name.log";
+	my $log = "$nest/$page/$name.log";
 	my $invoices = q{SELECT count(*) FROM invoices WHERE order_id = 'nest'};
 
+	$node->safe_psql('postgres', 'TRUNCATE invoices');
 	local $ENV{DATABASE_URL} = url_of($node->port, 'postgres');
-	my $app = IPC::Run::start([ qw(setpriv --pdeathsig KILL node), "$nest/main.js" ],
+	my $app = IPC::Run::start([ qw(setpriv --pdeathsig KILL node), "$nest/$page/main.js" ],
 		'<', '/dev/null', '>', $log, '2>&1');
-	ok(wait_for_query($node, 'postgres', $invoices, expected => 1), "NestJS handles its event, with the $name");
+	ok(wait_for_query($node, 'postgres', $invoices, expected => 1), "$page: NestJS handles its event, with the $name");
 
 	my $blocker = $node->background_psql('postgres');
 	$blocker->query_safe('BEGIN; LOCK invoices IN SHARE MODE');
@@ -243,7 +294,7 @@ foreach my $name (qw(extension kit))
 	is($node->safe_psql('postgres', $invoices), 2, '... which it finishes after SIGTERM');
 	is(slurp_file($log), "stopping\n", '... without a complaint');
 }
-$testing->();
+$_->() foreach @testing;
 
 $linting->();
 done_testing();

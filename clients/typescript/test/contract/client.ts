@@ -12,12 +12,14 @@ export interface Setup {
 	pooler: boolean
 	poolSize: number
 	queue: string
+	secondQueue?: string
 	concurrency: number
 	timeoutMs?: number
 	pollMs?: number
 	listen?: number | false
 	batchSize?: number
 	lenient?: boolean
+	traceDriver?: boolean
 	gates: string
 }
 

@@ -7,6 +7,7 @@ import { client, poolOptions, type Client, type Setup } from './client.ts'
 const columns = { queue: text(), aggregate: text(), event: uuid(), attempt: integer(), name: text() }
 const effects = pgTable('effects', columns)
 
+// Drizzle's rollback() only throws an error, so the program sends the SQL text.
 export function connect(setup: Setup): Client {
 	const db = drizzle(new pg.Pool(poolOptions(setup)))
 
@@ -14,7 +15,6 @@ export function connect(setup: Setup): Client {
 		root: db,
 		write: (tx, effect) => tx.insert(effects).values(effect),
 		sql: (tx, statement) => tx.execute(statement),
-		rollback: tx => tx.rollback(),
 		repository: (tx, work) => tx.transaction(work),
 	})
 }

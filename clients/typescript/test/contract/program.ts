@@ -1,12 +1,13 @@
 // The program that the libraries' common suite drives. test/t/libraries/README.md says what it must do.
 // It also runs on the library of 1.6.0, which ignores the options that it lacks.
+import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import * as openTelemetry from '@opentelemetry/api'
 import * as library from 'pg-outbox-client'
 import type { Client, Setup } from './client.ts'
-import { logging, print, printTelemetry } from './signals.ts'
+import { logging, print, printTelemetry, traceDriver } from './signals.ts'
 
 interface Step {
 	do: string
@@ -25,6 +26,8 @@ interface Context {
 }
 
 const setup = JSON.parse(process.argv[2]!) as Setup
+
+if (setup.traceDriver) await traceDriver()
 const { connect } = (await import(`./${setup.client}.ts`)) as { connect: (setup: Setup) => Client | Promise<Client> }
 const client = await connect(setup)
 const listenWith = typeof setup.listen === 'number' ? await directAdapter(setup.listen) : setup.listen
@@ -66,6 +69,14 @@ async function repository({ steps }: Step, context: Context): Promise<unknown> {
 		await client.sql(context.tx, 'ROLLBACK')
 		throw error
 	}
+}
+
+async function endChild(): Promise<void> {
+	const child = spawn('sleep', ['600'])
+
+	await once(child, 'spawn')
+	child.kill('SIGTERM')
+	await once(child, 'exit')
 }
 
 /** Each look at this error throws, except for the one that a promise needs. */
@@ -115,6 +126,11 @@ const actions: Record<string, (step: Step, context: Context) => unknown> = {
 	fail_oddly: () => Promise.reject(oddError()),
 	retry_after: ({ text }) => Promise.reject(new library.RetryAfter(Number(text))),
 	park: ({ text }) => Promise.reject(new library.Park(text)),
+	wrap: ({ steps }, context) =>
+		runList(steps, context).catch((cause: unknown) => Promise.reject(new Error('wrapped', { cause }))),
+	group: ({ steps }, context) => Promise.any([runList(steps, context)]),
+	spoil: (_, { message }) => message.payload.attempts.forEach(steps => steps.splice(0)),
+	child: endChild,
 	note: ({ text }, { message }) => note(text, message),
 	exit: () => process.kill(process.pid, 'SIGKILL'),
 }
@@ -130,8 +146,8 @@ async function runBatch(messages: Context['message'][], tx: unknown, signal: Abo
 	for (const message of messages) await run(message, tx, signal)
 }
 
-function work(): library.Worker {
-	const { queue, concurrency, timeoutMs, pollMs, batchSize, lenient } = setup
+function work(queue: string): library.Worker {
+	const { concurrency, timeoutMs, pollMs, batchSize, lenient } = setup
 	const unwrapCloudEvents = lenient ? true : undefined
 	const options = { concurrency, leaseMs: 10_000, timeoutMs, pollIntervalMs: pollMs, unwrapCloudEvents }
 	const typed = outbox.withEvents<Events>()
@@ -146,8 +162,8 @@ function work(): library.Worker {
 }
 
 printTelemetry()
-const worker = work()
+const workers = [setup.queue, setup.secondQueue ?? []].flat().map(work)
 
 await once(process, 'SIGTERM')
-await worker.stop({ abortAfterMs: 1000, rollBackAfterMs: 2000 })
+await Promise.all(workers.map(worker => worker.stop({ abortAfterMs: 1000, rollBackAfterMs: 2000 })))
 process.exit(0)

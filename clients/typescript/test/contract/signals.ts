@@ -1,4 +1,5 @@
 // Prints the library's log, spans and measurements, as the suite expects them.
+import { createRequire } from 'node:module'
 import { metrics, SpanStatusCode, type Meter } from '@opentelemetry/api'
 import { NodeTracerProvider, type SpanProcessor } from '@opentelemetry/sdk-trace-node'
 import type { LogEntry, OutboxOptions } from 'pg-outbox-client'
@@ -28,10 +29,19 @@ export const logging: OutboxOptions = {
 	},
 }
 
+/** The instrumentation changes node-postgres when CommonJS loads it, so that must come before any import of it. */
+export async function traceDriver(): Promise<void> {
+	const { PgInstrumentation } = await import('@opentelemetry/instrumentation-pg')
+
+	new PgInstrumentation().enable()
+	createRequire(import.meta.url)('pg')
+}
+
 export function printTelemetry(): void {
 	const printer: SpanProcessor = {
 		onStart() {},
 		onEnd(span) {
+			if (span.instrumentationScope.name !== 'pg-outbox-client') return print({ driver_span: span.name })
 			const failed = span.status.code === SpanStatusCode.ERROR
 			const links = span.links.map(({ context }) => context.traceId)
 
