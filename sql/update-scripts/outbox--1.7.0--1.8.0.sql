@@ -1210,7 +1210,8 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 COMMENT ON COLUMN outbox.queued_message.id IS 'the message''s number, which gives the order of its aggregate';
 COMMENT ON COLUMN outbox.queued_message.order_key IS 'a hash of the queue and the aggregate';
 COMMENT ON COLUMN outbox.queued_message.taken_at IS 'when the stream stored the message, by our clock';
-COMMENT ON COLUMN outbox.queued_message.failed_at IS 'when the message last failed, or was parked';
+COMMENT ON COLUMN outbox.queued_message.failed_at IS
+'when the message last failed, or was parked; -infinity after a snooze';
 COMMENT ON COLUMN outbox.queued_message.event_id IS 'the id of the message''s event';
 COMMENT ON COLUMN outbox.queued_message.queue IS 'the id of the queue';
 COMMENT ON COLUMN outbox.queued_message.subscription IS 'the id of the subscription that stored the message';
@@ -1219,6 +1220,9 @@ COMMENT ON COLUMN outbox.queued_message.last_error IS 'the text of the last fail
 COMMENT ON COLUMN outbox.queued_message.message IS 'the message as the stream has delivered it';
 CALL outbox.copy_comments('outbox.queued_message', 'outbox.queued_parked');
 COMMENT ON COLUMN outbox.queued_parked.parked_at IS 'when the message was parked';
+CREATE OR REPLACE VIEW outbox.queued_failing AS
+SELECT m.subscription, (m.message).stream_sequence, m.last_error, m.failed_at, m.event_id
+FROM outbox.queued_message m WHERE NOT m.parked AND m.failed_at > '-infinity';
 CALL outbox.copy_comments('outbox.queued_message', 'outbox.queued_failing');
 COMMENT ON COLUMN outbox.queued_failing.stream_sequence IS 'the message''s sequence number in its stream';
 CALL outbox.copy_comments('outbox.queued_message', 'outbox.queued_ahead');
@@ -1274,11 +1278,30 @@ COMMENT ON COLUMN outbox.subscriptions.lag IS
 COMMENT ON COLUMN outbox.subscriptions.waiting IS
 'messages that are known to wait, in the stream, in memory, in a queue or for a retry';
 COMMENT ON COLUMN outbox.subscriptions.rate IS 'messages handled per second, over the last few seconds';
+CREATE OR REPLACE VIEW outbox.parked_messages AS
+SELECT p.id, s.stream, s.durable, (p.message).stream_sequence, (p.message).event_id, (p.message).event_type, (p.message).aggregate_type,
+       (p.message).aggregate_id, (p.message).subject, (p.message).headers, (p.message).payload, (p.message).data, (p.message).published_at,
+       p.attempts, p.error_code,
+       CASE WHEN p.last_error = 'an earlier message of its aggregate has failed' THEN p.last_error
+            ELSE outbox.shown_failure(p.last_error, p.error_code, s.run_as, s.handler, (p.message).stream_sequence) END
+           COLLATE "default" AS last_error,
+       p.parked_at, p.retry
+FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription WHERE NOT p.waits
+UNION ALL
+SELECT p.id, s.stream, s.durable, (p.message).stream_sequence, (p.message).event_id, (p.message).event_type,
+       (p.message).aggregate_type, (p.message).aggregate_id, (p.message).subject, (p.message).headers,
+       (p.message).payload, (p.message).data, (p.message).published_at, p.attempts,
+       CASE WHEN p.last_error IS NULL THEN '55000' ELSE '38000' END,
+       CASE WHEN p.last_error IS NULL THEN 'an earlier message of its aggregate has failed'
+            ELSE outbox.shown_failure(p.last_error, NULL, s.run_as, NULL, (p.message).stream_sequence) END
+           COLLATE "default",
+       p.parked_at, false
+FROM outbox.queued_parked p JOIN outbox.subscription s ON s.id = p.subscription;
 CALL outbox.copy_comments('outbox.message', 'outbox.parked_messages');
 COMMENT ON COLUMN outbox.parked_messages.id IS 'the id that outbox.retry_parked() and outbox.discard_parked() take';
 COMMENT ON COLUMN outbox.parked_messages.durable IS 'name of the durable consumer';
 COMMENT ON COLUMN outbox.parked_messages.attempts IS
-'how often its handler failed; 0 if it was parked behind another message';
+'how often its handler failed; 0 if it was parked behind another message, or has only been snoozed';
 COMMENT ON COLUMN outbox.parked_messages.error_code IS
 'SQLSTATE of the last failure; 38000 for that of a queue''s handler';
 COMMENT ON COLUMN outbox.parked_messages.last_error IS
@@ -1687,6 +1710,42 @@ SELECT 'consumer', 'EXECUTE', unnest('{receive_many, take_many}'::name[]), '1.7.
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{lease_runs, receive_many_for, lock_runs, take_runs, take_many_for}'::name[]), '1.7.0';
 
+-- ---- sql/install/queue/snooze.sql
+
+CREATE FUNCTION outbox.snoozed_error() RETURNS text LANGUAGE sql IMMUTABLE
+RETURN 'the message was parked while its handler had snoozed it';
+COMMENT ON FUNCTION outbox.snoozed_error IS 'the last_error of a snoozed message while it is parked';
+CREATE FUNCTION outbox.snooze_message_for(caller oid, queue text, event_id uuid, attempt integer, wait interval)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off AS $$
+#variable_conflict use_variable
+DECLARE
+    q outbox.queue := outbox.own_queue(caller, queue);
+BEGIN
+    IF wait IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'wait must not be null';
+    ELSIF wait NOT BETWEEN '0' AND '1 year' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'wait must be between 0 and 1 year',
+            DETAIL = format('It is %s.', wait), HINT = 'To let a message wait for an operator, park it.';
+    ELSIF NOT outbox.give_back_for(caller, queue, event_id, attempt, NULL, wait) THEN
+        RETURN false;
+    END IF;
+    -- A later message of a batch just waits behind the first one of its aggregate.
+    UPDATE outbox.queued_message m SET failed_at = '-infinity', last_error = NULL
+    WHERE m.queue = q.id AND m.event_id = event_id AND NOT m.behind;
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION outbox.snooze_message_for IS
+'what outbox.snooze_message() does, for a caller whose rights it checks';
+CREATE FUNCTION outbox.snooze_message(queue text, event_id uuid, attempt integer, wait interval) RETURNS boolean
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.snooze_message IS
+'lets a received message wait, and counts no attempt. Call it after the rollback. It returns false and does nothing
+if the message was handled or parked meanwhile, or if another attempt has begun';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+VALUES ('consumer', 'EXECUTE', 'snooze_message', '1.8.0'), ('owner', 'ALL', 'snooze_message_for', '1.8.0'),
+       ('owner', 'ALL', 'snoozed_error', '1.8.0');
+
 -- ---- sql/install/queue/listen.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('consumer', 'EXECUTE', 'listen', '1.7.0');
@@ -1709,20 +1768,96 @@ SELECT 'owner', 'ALL',
 
 -- ---- sql/install/queue/manage.sql
 
+CREATE OR REPLACE FUNCTION outbox.retry_queued(own integer[], id bigint) RETURNS bigint
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+    SELECT pg_advisory_xact_lock_shared(outbox.queue_lock_key(outbox.queue_of($1)));
+    WITH chosen AS (
+        SELECT m.order_key, m.id FROM outbox.queued_message m
+        WHERE m.subscription = ANY ($1) AND m.parked AND m.failed_at IS NOT NULL
+          AND ($2 IS NULL OR EXISTS (
+              SELECT FROM outbox.queued_message o WHERE o.order_key = m.order_key AND o.id = $2))
+        ORDER BY m.id FOR UPDATE OF m
+    ), retried AS (
+        UPDATE outbox.queued_message m
+        SET parked = false, behind = false, due_at = clock_timestamp(),
+            failed_at = CASE WHEN m.last_error <> outbox.snoozed_error() THEN m.failed_at END,
+            last_error = nullif(m.last_error, outbox.snoozed_error())
+        FROM chosen c WHERE m.order_key = c.order_key AND m.id = c.id
+        RETURNING m.order_key
+    )
+    SELECT count(*) FROM retried r, LATERAL (
+        SELECT FROM outbox.queued_message m WHERE m.order_key = r.order_key OFFSET 0) later
+$$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{retry_queued, discard_queued, rewind_queue, erase_received_for}'::name[]), '1.6.0';
 
 -- ---- sql/install/queue/failing.sql
 
+CREATE OR REPLACE VIEW outbox.failing_messages AS
+SELECT m.id, s.stream, s.durable, (m.message).stream_sequence, m.event_id, (m.message).event_type,
+       (m.message).aggregate_type, (m.message).aggregate_id, (m.message).subject, (m.message).headers,
+       (m.message).payload, (m.message).data, (m.message).published_at, m.attempts,
+       CASE WHEN m.last_error IS NOT NULL THEN '38000' END AS error_code,
+       CASE WHEN m.last_error IS NOT NULL
+            THEN outbox.shown_failure(m.last_error, NULL, s.run_as, NULL, (m.message).stream_sequence) END
+           COLLATE "default" AS last_error,
+       NULL::timestamptz AS parked_at, false AS retry,
+       CASE WHEN NOT m.leased THEN m.due_at END AS next_attempt_at
+FROM outbox.queued_message m JOIN outbox.subscription s ON s.id = m.subscription
+WHERE NOT m.parked AND m.failed_at IS NOT NULL;
+COMMENT ON VIEW outbox.failing_messages IS
+'the messages of queues that have failed or are snoozed, and will be tried again. The later messages of their
+aggregates are not listed';
 CALL outbox.copy_comments('outbox.parked_messages', 'outbox.failing_messages');
 COMMENT ON COLUMN outbox.failing_messages.id IS
 'the id that the message has in outbox.parked_messages once it is parked';
 COMMENT ON COLUMN outbox.failing_messages.attempts IS 'the attempts so far, including one that is running';
+COMMENT ON COLUMN outbox.failing_messages.error_code IS '38000, or null if the message is snoozed';
+COMMENT ON COLUMN outbox.failing_messages.last_error IS
+'text of the last failure, or null if the message is snoozed; a monitor sees only its place';
 COMMENT ON COLUMN outbox.failing_messages.parked_at IS 'always null';
 COMMENT ON COLUMN outbox.failing_messages.retry IS 'always false';
 COMMENT ON COLUMN outbox.failing_messages.next_attempt_at IS
 'when outbox.receive() can return the message again; null while an attempt is running';
 CALL outbox.copy_comments('outbox.failing_messages', 'outbox.own_failing_messages');
+CREATE OR REPLACE FUNCTION outbox.park_message_for(caller oid, queue text, event_id uuid) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_variable
+DECLARE
+    is_operator boolean := has_function_privilege(caller, 'outbox.managed_subscriptions(oid, text, text)', 'EXECUTE');
+    q outbox.queue;
+    now timestamptz := clock_timestamp();
+    chosen record;
+BEGIN
+    SELECT * INTO q FROM outbox.queue t
+    WHERE t.name = queue COLLATE "C" AND (is_operator OR outbox.owns_subscription(caller, t.role));
+    IF NOT FOUND THEN
+        q := outbox.own_queue(caller, queue);
+    END IF;
+    IF event_id IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'event_id must not be null';
+    ELSIF NOT pg_try_advisory_xact_lock_shared(outbox.queue_lock_key(q.id)) THEN
+        RETURN false;
+    END IF;
+    SELECT m.order_key, m.id, m.subscription, lease.has_lapsed INTO chosen
+    FROM outbox.queued_message m, LATERAL (
+        SELECT m.leased AND (m.due_at <= now OR m.last_error = outbox.overdue_error())) lease (has_lapsed)
+    WHERE m.queue = q.id AND m.event_id = event_id AND NOT m.parked AND (m.failed_at IS NOT NULL OR lease.has_lapsed)
+    FOR UPDATE OF m SKIP LOCKED;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    UPDATE outbox.queued_message m
+    SET parked = true, leased = false, due_at = NULL, failed_at = now,
+        last_error = CASE WHEN chosen.has_lapsed THEN outbox.overdue_error()
+                          ELSE coalesce(m.last_error, outbox.snoozed_error()) END
+    WHERE m.order_key = chosen.order_key AND m.id = chosen.id;
+    PERFORM outbox.count_for_queue(chosen.subscription, CASE WHEN chosen.has_lapsed THEN 'parked' ELSE 'set aside' END);
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION outbox.park_message IS
+'parks a message of a queue that has failed or is snoozed, with the later messages of its aggregate, and returns whether
+it did. It never waits for a handler';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('consumer', 'SELECT', 'own_failing_messages', '1.7.0'), ('reader', 'SELECT', 'failing_messages', '1.7.0'),
        ('consumer', 'EXECUTE', 'park_message', '1.7.0'), ('operator', 'EXECUTE', 'park_message', '1.7.0'),
@@ -2162,6 +2297,26 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{report_pending, re
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_state', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_subscriptions', '1.2.0');
+CREATE OR REPLACE FUNCTION outbox.html_failing_messages() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    WITH listed AS (
+        (SELECT f.stream, f.durable, f.event_id, f.aggregate_type, f.aggregate_id, f.event_type, f.attempts,
+                CASE WHEN f.error_code IS NULL THEN 'waiting' ELSE 'failing' END AS state, f.next_attempt_at
+         FROM outbox.failing_messages f LIMIT 50)
+        UNION ALL
+        (SELECT p.stream, p.durable, p.event_id, p.aggregate_type, p.aggregate_id, p.event_type, p.attempts,
+                'parked', NULL
+         FROM outbox.parked_messages p WHERE p.attempts > 0 OR p.error_code = '38000' LIMIT 50))
+    SELECT '<h3>Failing and parked messages, up to 50 of each</h3>' || outbox.html_table(x.l,
+        (SELECT string_agg(outbox.html_row(x.l,
+                    ARRAY[outbox.html_name(m.stream || '/' || m.durable), outbox.html_name(m.aggregate_type),
+                          outbox.html_name(m.aggregate_id), outbox.html_name(m.event_type), m.attempts::text, m.state,
+                          outbox.html_time(m.next_attempt_at), '<code>' || m.event_id || '</code>'],
+                    ARRAY[NULL, NULL, NULL, NULL, m.attempts, NULL, extract(epoch FROM m.next_attempt_at),
+                          NULL]::text[]), '' ORDER BY m.attempts DESC, m.event_id)
+         FROM listed m), NULL)
+    FROM (SELECT '{Consumer,Aggregate type,Id,Event type,#Attempts,State,@Next attempt,Event id}'::text[] AS l) x;
+END;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('owner', 'ALL', 'html_failing_messages', '1.7.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_source', '1.2.0');
@@ -2364,6 +2519,24 @@ BEGIN
     -- The update runs this again.
     FOR privilege IN SELECT outbox.privileges_of('public') LOOP
         EXECUTE pg_catalog.format('GRANT %s TO PUBLIC', privilege);
+    END LOOP;
+END $$;
+
+-- ---- sql/update/1.8.0/handlers.sql
+
+-- Whoever may give a message back may snooze it, even with only a part of a consumer's privileges.
+DO $$
+DECLARE
+    handler text;
+BEGIN
+    FOR handler IN
+        SELECT CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::pg_catalog.regrole::pg_catalog.text END
+        FROM pg_catalog.pg_proc p, pg_catalog.aclexplode(p.proacl) a
+        WHERE p.oid = 'outbox.give_back(text, uuid, integer, text, interval)'::pg_catalog.regprocedure
+          AND a.grantee <> p.proowner
+    LOOP
+        EXECUTE pg_catalog.format(
+            'GRANT EXECUTE ON FUNCTION outbox.snooze_message(text, uuid, integer, interval) TO %s', handler);
     END LOOP;
 END $$;
 

@@ -18,8 +18,8 @@ use OutboxSql;
 use OutboxTest;
 use Test::More;
 
-our @EXPORT = qw(prepare_queue new_queue app app_session put enqueue stored id_of receive take give_back drain
-  effects is_waiting flood sql error_of run_with_kit with_kit queue_server relay_node);
+our @EXPORT = qw(prepare_queue new_queue app app_session put enqueue stored id_of receive take give_back snooze
+  drain effects is_waiting flood sql error_of run_with_kit with_kit queue_server relay_node);
 
 my ($node, $db, $with_kit, $relay_node);
 
@@ -174,6 +174,13 @@ sub give_back
 	my ($name, $attempt, $error, $after) = @_;
 
 	return app("SELECT outbox.give_back('billing', @{[ id_of($name) ]}, $attempt, $error, @{[ $after // 'NULL' ]})");
+}
+
+sub snooze
+{
+	my ($name, $attempt, $wait) = @_;
+
+	return app("SELECT outbox.snooze_message('billing', @{[ id_of($name) ]}, $attempt, '$wait')");
 }
 
 sub effects { return sql(q{SELECT string_agg(name, ' ' ORDER BY n) FROM effects}) }

@@ -9,6 +9,7 @@
 #   received           the detail is the attempt
 #   batched            receive_many() has returned these; the detail is their highest attempt
 #   handled            a handler has taken the messages; the detail is "many" if they were given to take_many()
+#   snoozed            snooze_message() has returned true; the detail is the attempt
 #   parked             park_message() has parked the message
 #   erased, discarded  the detail is the call's result, and the aggregate or message that it has named, if any
 #   rewound            all is forgotten, and what was published comes again
@@ -140,6 +141,14 @@ sub _handled
 	return @faults;
 }
 
+# The message stays where it is, so it must be one that a handler has got and has not ended.
+sub _snoozed
+{
+	my ($self, undef, $name) = @_;
+
+	return (any { $_ eq $name } $self->_out(_aggregate($name))) ? () : "$name is snoozed, but is not out";
+}
+
 sub _parked
 {
 	my ($self, undef, $name) = @_;
@@ -177,6 +186,7 @@ my %RULES = (
 	received => \&_received,
 	batched => \&_received,
 	handled => \&_handled,
+	snoozed => \&_snoozed,
 	parked => \&_parked,
 	erased => sub { my ($self, @entry) = @_; return $self->_removed('erased', @entry) },
 	discarded => sub { my ($self, @entry) = @_; return $self->_removed('discarded', @entry) },

@@ -343,12 +343,12 @@ CREATE FUNCTION outbox.html_failing_messages() RETURNS text LANGUAGE sql VOLATIL
 BEGIN ATOMIC
     WITH listed AS (
         (SELECT f.stream, f.durable, f.event_id, f.aggregate_type, f.aggregate_id, f.event_type, f.attempts,
-                'failing' AS state, f.next_attempt_at
+                CASE WHEN f.error_code IS NULL THEN 'waiting' ELSE 'failing' END AS state, f.next_attempt_at
          FROM outbox.failing_messages f LIMIT 50)
         UNION ALL
         (SELECT p.stream, p.durable, p.event_id, p.aggregate_type, p.aggregate_id, p.event_type, p.attempts,
                 'parked', NULL
-         FROM outbox.parked_messages p WHERE p.attempts > 0 LIMIT 50))
+         FROM outbox.parked_messages p WHERE p.attempts > 0 OR p.error_code = '38000' LIMIT 50))
     SELECT '<h3>Failing and parked messages, up to 50 of each</h3>' || outbox.html_table(x.l,
         (SELECT string_agg(outbox.html_row(x.l,
                     ARRAY[outbox.html_name(m.stream || '/' || m.durable), outbox.html_name(m.aggregate_type),

@@ -5,19 +5,25 @@
 CREATE VIEW outbox.failing_messages AS
 SELECT m.id, s.stream, s.durable, (m.message).stream_sequence, m.event_id, (m.message).event_type,
        (m.message).aggregate_type, (m.message).aggregate_id, (m.message).subject, (m.message).headers,
-       (m.message).payload, (m.message).data, (m.message).published_at, m.attempts, '38000'::text AS error_code,
-       outbox.shown_failure(m.last_error, NULL, s.run_as, NULL, (m.message).stream_sequence) COLLATE "default"
-           AS last_error,
+       (m.message).payload, (m.message).data, (m.message).published_at, m.attempts,
+       CASE WHEN m.last_error IS NOT NULL THEN '38000' END AS error_code,
+       CASE WHEN m.last_error IS NOT NULL
+            THEN outbox.shown_failure(m.last_error, NULL, s.run_as, NULL, (m.message).stream_sequence) END
+           COLLATE "default" AS last_error,
        NULL::timestamptz AS parked_at, false AS retry,
        CASE WHEN NOT m.leased THEN m.due_at END AS next_attempt_at
 FROM outbox.queued_message m JOIN outbox.subscription s ON s.id = m.subscription
 WHERE NOT m.parked AND m.failed_at IS NOT NULL;
 COMMENT ON VIEW outbox.failing_messages IS
-'the messages of queues that have failed and will be retried. The later messages of their aggregates are not listed';
+'the messages of queues that have failed or are snoozed, and will be tried again. The later messages of their
+aggregates are not listed';
 CALL outbox.copy_comments('outbox.parked_messages', 'outbox.failing_messages');
 COMMENT ON COLUMN outbox.failing_messages.id IS
 'the id that the message has in outbox.parked_messages once it is parked';
 COMMENT ON COLUMN outbox.failing_messages.attempts IS 'the attempts so far, including one that is running';
+COMMENT ON COLUMN outbox.failing_messages.error_code IS '38000, or null if the message is snoozed';
+COMMENT ON COLUMN outbox.failing_messages.last_error IS
+'text of the last failure, or null if the message is snoozed; a monitor sees only its place';
 COMMENT ON COLUMN outbox.failing_messages.parked_at IS 'always null';
 COMMENT ON COLUMN outbox.failing_messages.retry IS 'always false';
 COMMENT ON COLUMN outbox.failing_messages.next_attempt_at IS
@@ -62,7 +68,8 @@ BEGIN
     END IF;
     UPDATE outbox.queued_message m
     SET parked = true, leased = false, due_at = NULL, failed_at = now,
-        last_error = CASE WHEN chosen.has_lapsed THEN outbox.overdue_error() ELSE m.last_error END
+        last_error = CASE WHEN chosen.has_lapsed THEN outbox.overdue_error()
+                          ELSE coalesce(m.last_error, outbox.snoozed_error()) END
     WHERE m.order_key = chosen.order_key AND m.id = chosen.id;
     PERFORM outbox.count_for_queue(chosen.subscription, CASE WHEN chosen.has_lapsed THEN 'parked' ELSE 'set aside' END);
     RETURN true;
@@ -72,8 +79,8 @@ COMMENT ON FUNCTION outbox.park_message_for IS 'what outbox.park_message() does,
 CREATE FUNCTION outbox.park_message(queue text, event_id uuid) RETURNS boolean
 LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.park_message IS
-'parks a message of a queue that has failed, with the later messages of its aggregate, and returns whether it did.
-It never waits for a handler';
+'parks a message of a queue that has failed or is snoozed, with the later messages of its aggregate, and returns whether
+it did. It never waits for a handler';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('consumer', 'SELECT', 'own_failing_messages', '1.7.0'), ('reader', 'SELECT', 'failing_messages', '1.7.0'),

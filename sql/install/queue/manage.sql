@@ -14,7 +14,8 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan =
     ), retried AS (
         UPDATE outbox.queued_message m
         SET parked = false, behind = false, due_at = clock_timestamp(),
-            failed_at = CASE WHEN m.last_error IS NOT NULL THEN m.failed_at END
+            failed_at = CASE WHEN m.last_error <> outbox.snoozed_error() THEN m.failed_at END,
+            last_error = nullif(m.last_error, outbox.snoozed_error())
         FROM chosen c WHERE m.order_key = c.order_key AND m.id = c.id
         RETURNING m.order_key
     )

@@ -56,7 +56,8 @@ COMMENT ON TABLE outbox.queued_message IS 'the messages that wait in queues for 
 COMMENT ON COLUMN outbox.queued_message.id IS 'the message''s number, which gives the order of its aggregate';
 COMMENT ON COLUMN outbox.queued_message.order_key IS 'a hash of the queue and the aggregate';
 COMMENT ON COLUMN outbox.queued_message.taken_at IS 'when the stream stored the message, by our clock';
-COMMENT ON COLUMN outbox.queued_message.failed_at IS 'when the message last failed, or was parked';
+COMMENT ON COLUMN outbox.queued_message.failed_at IS
+'when the message last failed, or was parked; -infinity after a snooze';
 COMMENT ON COLUMN outbox.queued_message.event_id IS 'the id of the message''s event';
 COMMENT ON COLUMN outbox.queued_message.queue IS 'the id of the queue';
 COMMENT ON COLUMN outbox.queued_message.subscription IS 'the id of the subscription that stored the message';
@@ -68,7 +69,7 @@ COMMENT ON COLUMN outbox.queued_message.message IS 'the message as the stream ha
 
 -- The planner takes an array for ten elements. Without fresh statistics, it would estimate a join at the square of the
 -- table's size, and spend seconds on compiling the query.
--- Readers know the guilty message by its attempts. So one that has only shared a failed batch shows none.
+-- Older readers know the guilty message by its attempts. So one that has only shared a failed batch shows none.
 CREATE VIEW outbox.queued_parked AS
 SELECT first.subscription, m.id, CASE WHEN m.last_error IS NULL THEN 0 ELSE m.attempts END AS attempts,
        m.message, m.last_error,
@@ -85,7 +86,7 @@ COMMENT ON COLUMN outbox.queued_parked.parked_at IS 'when the message was parked
 
 CREATE VIEW outbox.queued_failing AS
 SELECT m.subscription, (m.message).stream_sequence, m.last_error, m.failed_at, m.event_id
-FROM outbox.queued_message m WHERE NOT m.parked AND m.failed_at IS NOT NULL;
+FROM outbox.queued_message m WHERE NOT m.parked AND m.failed_at > '-infinity';
 COMMENT ON VIEW outbox.queued_failing IS 'the messages of queues that have failed, and get another attempt';
 CALL outbox.copy_comments('outbox.queued_message', 'outbox.queued_failing');
 COMMENT ON COLUMN outbox.queued_failing.stream_sequence IS 'the message''s sequence number in its stream';

@@ -12,7 +12,7 @@
 #define PARKED_MESSAGES                                                                                          \
 	"(SELECT stream || '/' || durable AS subscription, event_id, aggregate_type, aggregate_id, event_type,"      \
 	" attempts, 'parked' AS state, NULL::numeric AS next_attempt_in, last_error, id FROM outbox.parked_messages" \
-	" WHERE attempts > 0 LIMIT 200)"
+	" WHERE attempts > 0 OR error_code = '38000' LIMIT 200)"
 
 const TopView top_views[TOP_VIEWS] = {
 	[TOP_TYPES] = {
@@ -202,7 +202,8 @@ const TopView top_views[TOP_VIEWS] = {
 		.name = "failing",
 		.title = "Failing",
 		.query = PARKED_MESSAGES " UNION ALL"
-								 " (SELECT stream || '/' || durable, event_id, aggregate_type, aggregate_id, event_type, attempts, 'failing',"
+								 " (SELECT stream || '/' || durable, event_id, aggregate_type, aggregate_id, event_type, attempts,"
+								 " CASE WHEN error_code IS NULL THEN 'waiting' ELSE 'failing' END,"
 								 " extract(epoch FROM next_attempt_at - pg_catalog.clock_timestamp()), last_error, id"
 								 " FROM outbox.failing_messages LIMIT 200)",
 		.old_query = PARKED_MESSAGES,

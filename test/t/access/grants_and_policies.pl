@@ -187,6 +187,7 @@ my @calls = (
 	q{SELECT outbox.park_message('queue', md5('2')::uuid)}, q{SELECT count(*) FROM outbox.own_failing_messages},
 	q{SELECT outbox.retry_parked('OUTBOX', 'queue')}, q{SELECT outbox.listen('queue', 0)},
 	q{SELECT count(*) FROM outbox.receive_many('queue')},
+	q{SELECT outbox.snooze_message('queue', md5('1')::uuid, 1, '0')},
 	q{SELECT outbox.take_many('queue', ARRAY[md5('2')::uuid])},
 	q{SELECT outbox.erase_received('t', '2')}, q{SELECT outbox.unsubscribe('OUTBOX', 'queue')},
 	q{SELECT events FROM outbox.replay(aggregate_type => 'north', aggregate_id => '1', subject => 'outbox.>', from_time => 'yesterday')},

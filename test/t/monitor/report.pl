@@ -82,6 +82,11 @@ my $cells = ask('SELECT outbox.report_html()') =~ s/(<[^>]*>)+/|/gr;
 like($cells, qr{\|OUTBOX/billing\|sale\|b\|made\|1\|failing\|[\d :-]+\|$failing\|}, 'it lists a failing message');
 is(scalar(() = $cells =~ m{OUTBOX/billing\|sale\|a\|made\|\d\|parked\|}g), 1, 'and the cause of parked ones');
 unlike($cells, qr/SECRET|PAYLOAD-/, 'also without the error');
+my $snoozed = ask(q{SELECT event_id FROM outbox.receive('billing')
+	WHERE outbox.snooze_message('billing', event_id, attempt, '1 hour')});
+like(ask('SELECT outbox.report_html()') =~ s/(<[^>]*>)+/|/gr, qr{\|c\|made\|0\|waiting\|}, 'a snoozed message waits');
+ask("SELECT outbox.park_message('billing', '$snoozed')");
+like(ask('SELECT outbox.report_html()') =~ s/(<[^>]*>)+/|/gr, qr{\|c\|made\|0\|parked\|}, 'until it is parked');
 ask('ALTER SYSTEM RESET outbox.lag_warning; SELECT pg_reload_conf()');
 
 # --- a large backlog

@@ -305,6 +305,11 @@ my $listed = (run_top(@monitor, qw(-v failing), $db))[1];
 like($listed, qr{^OUTBOX/billing +$failing +failing +1 +\d\S+ +sale +b }m, 'a failing message is listed');
 is(scalar(() = $listed =~ m{^OUTBOX/billing +\S{36} +parked +\d +- +sale +a }mg), 1, 'so is the cause of parked ones');
 unlike($listed, qr/PAYLOAD/, "without the handler's error");
+my $snoozed = ask(q{SELECT event_id FROM outbox.receive('billing')
+	WHERE outbox.snooze_message('billing', event_id, attempt, '1 hour')});
+like((run_top(@monitor, qw(-v failing), $db))[1], qr{^OUTBOX/billing +$snoozed +waiting +0 }m, 'a snoozed one waits');
+ask("SELECT outbox.park_message('billing', '$snoozed')");
+like((run_top(@monitor, qw(-v failing), $db))[1], qr{^OUTBOX/billing +$snoozed +parked +0 }m, 'until it is parked');
 $terminal = OutboxTerminal->start([ $top, @monitor, $db ]);
 screen_is(qr/q quit/, 'on a terminal');
 $terminal->type('0');

@@ -156,6 +156,12 @@ foreach my $order ('first', 'last')
 	is(state_of(take_many(qw(b/1 b/2))), 'OBQ01', 'what was given back cannot be taken');
 	put(qw(b/4 b/5));
 	is(batches(), 'b/1#2, b/2#2, b/3#2, b/4 b/5', 'its messages come alone, in order');
+
+	put(qw(c/1 c/2 c/3));
+	receive_many();
+	is(join('', map { snooze($_, 1, '0') } $in_order->(map { [$_] } qw(c/1 c/2 c/3))), 'ttt', 'a batch is snoozed');
+	is(app('SELECT event_type FROM outbox.own_failing_messages'), 1, 'only its first message is listed');
+	is(batches(), 'c/1 c/2 c/3', 'and it returns whole');
 }
 
 new_queue('max_attempts => 1');

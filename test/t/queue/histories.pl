@@ -18,7 +18,7 @@ my $FIRST = $ENV{QUEUE_SEED} // 1;
 my $HISTORIES = $ENV{QUEUE_HISTORIES} // 5;
 my @ISOLATIONS = ('READ COMMITTED', 'REPEATABLE READ', 'SERIALIZABLE');
 my @SITUATIONS = (
-	qw(handled parked discarded erased rewound), 'error 40001', 'error OBQ01', 'a message comes again',
+	qw(handled snoozed parked discarded erased rewound), 'error 40001', 'error OBQ01', 'a message comes again',
 	'handler waits for operator', 'operator waits for handler', 'operator waits for writer', 'writer waits for writer',
 	'a session is killed', 'the server crashes',
 	'a run is taken', 'a part of a run is taken', 'take() gets a later message', 'take_many() is refused',
@@ -75,6 +75,10 @@ CREATE FUNCTION handle_many(queue text, names text) RETURNS void LANGUAGE sql AS
 	SELECT outbox.take_many(queue, array_agg(id_of(name))) FROM string_to_table(names, ' ') name;
 	INSERT INTO journal (kind, detail, names) VALUES ('handled', 'many', names);
 $$;
+CREATE FUNCTION snooze(queue text, name text, attempt integer, wait interval) RETURNS text LANGUAGE sql AS $$
+	INSERT INTO journal (kind, detail, names) SELECT 'snoozed', attempt, name
+	WHERE outbox.snooze_message(queue, id_of(name), attempt, wait) RETURNING names
+$$;
 CREATE FUNCTION park(queue text, name text) RETURNS text LANGUAGE sql AS $$
 	INSERT INTO journal (kind, names) SELECT 'parked', name WHERE outbox.park_message(queue, id_of(name))
 	RETURNING names
@@ -114,6 +118,8 @@ sub give_back_steps
 {
 	my ($message) = @_;
 	my ($name, $attempt) = split(/#/, $message);
+
+	return "SELECT snooze('$queue', '$name', $attempt, '@{[ one_of(0, 0, 30) ]} ms')" if rand() < 0.15;
 	my $arguments = draw([ 12, q{'failed', '0'} ], [ 1, q{'failed'} ], [ 4, 'NULL' ], [ 1, undef ]);
 
 	return $arguments ? "SELECT outbox.give_back('$queue', id_of('$name'), $attempt, $arguments)" : ();

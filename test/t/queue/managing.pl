@@ -212,6 +212,49 @@ is(app(q{SELECT last_error FROM outbox.own_parked_messages WHERE aggregate_id = 
 app("SELECT outbox.retry_parked($queue)");
 like(drain(), qr{^(?=.*a/1.*a/2)(?=.*b/1)(?=.*c/1)(\S+ ?){4}$}, 'a retry handles each of them in order');
 
+# --------------------------------------------------------- snoozed messages
+
+my $snoozed = q{SELECT aggregate_id, attempts, error_code IS NULL AND last_error IS NULL,
+	next_attempt_at > now() + '59 min' FROM outbox.failing_messages ORDER BY id};
+
+new_queue('max_attempts => 2');
+put(qw(a/1 a/2 b/1));
+receive();
+give_back('b/1', 1, q{'secret'}, q{'0'});
+receive();
+is(join(' ', map { snooze('b/1', 2, '0') . receive() } 1 .. 3), 'tb/1#2 tb/1#2 tb/1#2', 'a snooze counts no attempt');
+is(snooze('a/1', 2, '1 hour') . snooze('a/2', 1, '1 hour'), 'ff', 'only a running attempt can be snoozed');
+is(snooze('a/1', 1, '1 hour') . snooze('b/1', 2, '1 hour') . snooze('a/1', 1, '0'), 'ttf', 'and only once');
+is(receive(), '', 'its aggregate waits');
+is(sql("SET ROLE $_; $snoozed"), "a|0|t|t\nb|1|t|t", "$_ sees snoozed messages without an error, even after a failure")
+  foreach qw(watcher NONE);
+is(sql(q{SELECT count(*) FROM outbox.health() WHERE reason IN ('subscription_failing', 'messages_parked')}), 0,
+	'health() reports no failure');
+is(app(q{SELECT last_error ~ 'secret|handler' IS TRUE, waiting, lag > '0' FROM outbox.subscriptions}), 'f|3|t',
+	'but they wait, and age');
+is(app(park_message('a/1') . park_message('b/1')), "t\nt", 'snoozed messages can be parked');
+is(app(q{SELECT string_agg(concat_ws(' ', aggregate_id, attempts, error_code, last_error ~ 'snoozed'), ', ' ORDER BY id)
+		FROM outbox.own_parked_messages}),
+	'a 0 38000 t, a 0 55000 f, b 1 38000 t', 'and are then shown as the cause of the parked ones');
+app("SELECT outbox.retry_parked($queue)");
+is(sql('SELECT count(*) FROM outbox.failing_messages'), 0, 'a retry does not make them failing');
+like(drain(), qr{^(?=.*a/1.*a/2)(?=.*b/1)(\S+ ?){3}$}, 'and handles each of them in order');
+
+put('c/1');
+receive();
+snooze('c/1', 1, '0');
+receive();
+give_back('c/1', 1, q{'secret'}, q{'1 hour'});
+is(sql(q{SELECT count(*) FROM outbox.health() WHERE reason = 'subscription_failing'}), 1,
+	'a failure after a snooze is reported');
+is( states(
+		map { "outbox.snooze_message($_)" } q{'none', id_of(''), 1, '0'}, q{'billing', NULL, 1, '0'},
+		q{'billing', id_of(''), 1, NULL}, q{'billing', id_of(''), 1, '-1 s'}, q{'billing', id_of(''), 1, '2 years'}),
+	'42704 22004 22004 22023 22023', 'a negative or endless snooze is refused');
+is(states(map { "set_config('role', '$_', true); SELECT outbox.snooze_message('billing', id_of(''), 1, '0')" }
+		qw(other watcher)),
+	'42501 42501', 'so is that of another role');
+
 # ----------------------------------------------------------- erase_received
 
 new_queue();
