@@ -40,6 +40,23 @@ from shop.outbox_handlers import billing
 
 billing.on("paid")(lambda event: print("mail", event.aggregate_id))
 """
+CHILDREN = """
+import multiprocessing, signal, time
+from concurrent.futures import ThreadPoolExecutor
+from handlers import empty as billing
+
+def end_a_child():
+    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[60])
+    child.start()
+    child.terminate()
+    child.join()
+    return child.exitcode
+
+@billing.on("placed")
+def bill(event, connection):
+    in_executor = ThreadPoolExecutor().submit(end_a_child).result()
+    print(end_a_child(), in_executor, len(signal.pthread_sigmask(signal.SIG_BLOCK, [])), flush=True)
+"""
 PG_OUTBOX = ("-m", "pg_outbox")
 MANAGE = ("-m", "django", "outbox_worker", "--settings=settings", "--until-idle")
 
@@ -109,6 +126,14 @@ def test_a_handler_that_outlasts_the_grace_loses_no_attempt(project):
         process.send_signal(signal.SIGTERM)
         process.wait()
     assert (process.returncode, project.attempts()) == (0, [0])
+
+
+def test_a_signal_for_a_forked_child_ends_only_that_child(project):
+    project.write("children", CHILDREN)
+    for _ in range(3):
+        project.put("1")
+    result = project.run(*PG_OUTBOX, "children:billing", "--until-idle", PYTHONWARNINGS="ignore::DeprecationWarning")
+    assert result == (0, f"-{signal.SIGTERM} -{signal.SIGTERM} 0\n" * 3)
 
 
 def test_the_command_exits_once_too_many_threads_hang(project):
