@@ -142,14 +142,19 @@ def _with_lock_timeout(milliseconds: int) -> str:
     return f"WHERE (SELECT set_config('lock_timeout', '{milliseconds}', true)) IS NOT NULL"
 
 
+# In seconds. A batch's lease must also last while the batch is halved.
+_LEASE = 10
+BATCH_LEASE = 60
+
+
 def receive(queue: str, count: int, *, as_batch: bool) -> Statement:
-    """Its rows have the fields of a Message. A batch's lease must also last while the batch is halved."""
-    function, lease = ("receive_many", "60 s") if as_batch else ("receive", "10 s")
+    """Its rows have the fields of a Message."""
+    function, lease = ("receive_many", BATCH_LEASE) if as_batch else ("receive", _LEASE)
     sql = f"""
         SELECT event_id::text, event_type, aggregate_type, aggregate_id, aggregate_version, subject, attempt,
             coalesce(headers, jsonb_build_object())::text, payload::text,
             CASE WHEN payload IS NULL THEN encode(data, 'hex') END
-        FROM outbox.{function}({{}}, {{}}::integer, '{lease}')
+        FROM outbox.{function}({{}}, {{}}::integer, '{lease} s')
         {_with_lock_timeout(1000)}"""
     return Statement(sql, [queue, str(count)])
 

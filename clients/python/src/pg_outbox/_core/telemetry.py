@@ -70,25 +70,34 @@ def traceparent_for(messages: Sequence["Message"]) -> str | None:
     return traceparent if _TRACEPARENT.fullmatch(traceparent) else None
 
 
+def _attributes_of(queue: str) -> dict[str, Any]:
+    return {
+        "messaging.system": "outbox",
+        "messaging.destination.name": queue,
+        "messaging.operation.name": "process",
+        "messaging.operation.type": "process",
+    }
+
+
+def count_consumed(queue: str, count: int) -> None:
+    """Call it for messages that are handled or have lost an attempt, so that a halved batch counts once."""
+    if api := _open_telemetry():
+        api.consumed.add(count, _attributes_of(queue))
+
+
 class Observation:
-    """The span and the measurements of an attempt. The span stays current for the rest of the caller's context."""
+    """The span and the duration of an attempt. The span stays current for the rest of the caller's context."""
 
     def __init__(self, queue: str, messages: Sequence["Message"], *, is_batch: bool) -> None:
         self._api = api = _open_telemetry()
         if not api:
             return
         self._began_at = time.monotonic()
-        self._count = len(messages)
-        self._attributes: dict[str, Any] = {
-            "messaging.system": "outbox",
-            "messaging.destination.name": queue,
-            "messaging.operation.name": "process",
-            "messaging.operation.type": "process",
-        }
+        self._attributes = _attributes_of(queue)
         traces = [api.propagator.extract(_trace_of(message)) for message in messages]
         if is_batch:
             parent = api.context.Context()
-            attributes = self._attributes | {"messaging.batch.message_count": self._count}
+            attributes = self._attributes | {"messaging.batch.message_count": len(messages)}
             producers = [api.trace.get_current_span(trace).get_span_context() for trace in traces]
             links = [api.trace.Link(producer) for producer in producers if producer.is_valid]
         else:
@@ -110,7 +119,6 @@ class Observation:
                 self._span.record_exception(error)
         self._span.end()
         if has_begun:
-            api.consumed.add(self._count, self._attributes)
             api.duration.record(time.monotonic() - self._began_at, self._attributes | failure)
 
 

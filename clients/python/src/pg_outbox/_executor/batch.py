@@ -1,10 +1,12 @@
 """What becomes of the messages that were received for one handler. A single message is a batch of one."""
 
+import time
 from collections.abc import Iterable
 from typing import NamedTuple
 
 from .._core.errors import Park, RetryAfter, describe, steering_of
 from .._core.message import Message
+from .._core.sql import BATCH_LEASE
 
 
 class GivenBack(NamedTuple):
@@ -29,6 +31,7 @@ class Batch:
     def __init__(self, messages: list[Message]) -> None:
         self.parts = [messages]
         self.first_message = messages[0]
+        self._received_at = time.monotonic()
         self._uncommitted = len(messages)
         self._first_error: BaseException | None = None
 
@@ -57,6 +60,15 @@ class Batch:
         others = self._remove_successors_of(part) if seconds is None else self._remove_all()
         text, park = describe(error), isinstance(steering, Park)
         return [GivenBack(message, text, seconds, park) for message in part] + _untried(others, seconds)
+
+    def release_late_parts(self) -> list[GivenBack]:
+        """Call it before a part is tried. The parts that wait for it would lose an attempt when their lease ends."""
+        if len(self.parts) < 2 or time.monotonic() - self._received_at < BATCH_LEASE / 2:
+            return []
+        first = self.parts.pop(0)
+        late = self.abandon()
+        self.parts = [first]
+        return late
 
     def abandon(self) -> list[GivenBack]:
         return _untried(self._remove_all())

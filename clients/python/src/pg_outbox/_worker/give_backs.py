@@ -32,6 +32,7 @@ class GiveBacks:
         return bool(self._fresh or self._blocked)
 
     def add(self, messages: list[GivenBack]) -> None:
+        """Any thread may call it."""
         if messages:
             self._fresh.append(messages)
 
