@@ -177,6 +177,12 @@ def test_a_worker_without_a_grant_logs_advice_and_goes_on(project):
         process.terminate()
 
 
+def test_a_worker_under_gevent_says_what_to_do(project):
+    pytest.importorskip("gevent")
+    _, output = project.run("-m", "gevent.monkey", "--module", "pg_outbox", "handlers:billing", "--until-idle")
+    assert output.count("without gevent") == 1
+
+
 def test_django_finds_the_handlers_of_each_application(project):
     project.put("1")
     project.put("1", "paid")

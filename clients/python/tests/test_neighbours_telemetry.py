@@ -1,6 +1,7 @@
 """A worker beside Sentry, dictConfig(), structlog and the instrumentations of OpenTelemetry."""
 
 import logging.config
+import subprocess
 import sys
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -98,3 +99,18 @@ def test_an_instrumentation_traces_the_handler_but_no_poll(shop, monkeypatch):
     assert "SELECT 'the work'" in traced
     assert any("outbox.receive" in query for query in suppressed)
     assert not any("outbox.receive" in query for query in traced)
+
+
+def test_an_old_api_of_opentelemetry_only_turns_telemetry_off(shop):
+    """Before 1.30, create_histogram() takes no buckets."""
+    program = """
+import opentelemetry.metrics, psycopg
+from pg_outbox.psycopg import enqueue
+
+opentelemetry.metrics._internal._ProxyMeter.create_histogram = lambda meter, name, unit="", description="": None
+with psycopg.connect() as connection, connection.transaction(force_rollback=True):
+    for _ in range(2):
+        enqueue(connection, "order", 1, "placed", {})
+"""
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    assert (result.returncode, result.stderr.count("opentelemetry-api 1.30")) == (0, 1)

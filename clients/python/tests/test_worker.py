@@ -1,6 +1,8 @@
-"""What the common suite leaves out: SQLAlchemy's other drivers, and a worker's idle connections."""
+"""What the common suite leaves out: SQLAlchemy's other drivers, a worker's idle connections, and its listener."""
 
 import asyncio
+from contextlib import AsyncExitStack
+from functools import partial
 from uuid import uuid4
 
 import psycopg
@@ -31,12 +33,15 @@ class Shop:
         return [attempt for (attempt,) in self.connection.execute(f"SELECT attempt FROM {self.name}")]
 
 
-@pytest.fixture
-def shop():
+def open_shop():
     with psycopg.connect(autocommit=True) as connection:
         shop = Shop(connection)
         yield shop
         connection.execute("SELECT outbox.unsubscribe('OUTBOX', %s, forget => true)", [shop.name])
+
+
+shop = pytest.fixture(open_shop, name="shop")
+other_shop = pytest.fixture(open_shop, name="other_shop")
 
 
 async def drain(queue):
@@ -98,3 +103,65 @@ async def test_a_lost_idle_connection_costs_no_attempt_and_no_error(shop, caplog
     # The garbage collector can make other libraries log about earlier tests.
     logged = [record for record in caplog.records if record.name == "pg_outbox"]
     assert (attempt, shop.effects(), logged) == (1, [1, 1], [])
+
+
+async def eventually(is_true):
+    async with asyncio.timeout(60):
+        while not is_true():  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+
+
+def listeners_of(shop):
+    """Returns the sessions that listen for the queue."""
+    query = """
+        SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND mode = 'ShareLock'
+            AND (classid::bigint << 32 | objid::bigint) = outbox.listener_lock_key(%s)"""
+    return [pid for (pid,) in shop.connection.execute(query, [shop.name])]
+
+
+def sleeper(shop, connect=psycopg.connect):
+    """Returns a worker that finds a later message only if it is woken."""
+    queue = pg_outbox.psycopg.Queue(shop.name, connect)
+    queue.on("placed")(lambda event, connection: connection.execute(f"INSERT INTO {shop.name} VALUES (1)"))
+    return Worker(queue, poll_interval=3600)
+
+
+async def check_waking(shop):
+    """A listener that has just begun looks once by itself, so the second message is the proof."""
+    for count in len(shop.effects()) + 1, len(shop.effects()) + 2:
+        shop.put()
+        shop.connection.execute("SELECT outbox.wake_queue(%s)", [shop.name])
+        await eventually(lambda count=count: len(shop.effects()) == count)
+
+
+async def test_workers_share_a_listener_that_outlasts_the_first_of_them(shop, other_shop):
+    async with AsyncExitStack() as first:
+        await first.enter_async_context(sleeper(shop))
+        await eventually(lambda: listeners_of(shop))
+        async with sleeper(other_shop):
+            await eventually(lambda: listeners_of(other_shop))
+            assert listeners_of(other_shop) == listeners_of(shop)
+            await check_waking(shop)
+            await check_waking(other_shop)
+            await first.aclose()
+            await eventually(lambda: listeners_of(other_shop) and not listeners_of(shop))
+            await check_waking(other_shop)
+    await eventually(lambda: not listeners_of(other_shop))
+
+
+async def test_a_worker_with_another_role_has_its_own_listener(shop, other_shop):
+    role = f"r{uuid4().hex}"
+    shop.connection.execute(f"CREATE ROLE {role} LOGIN SUPERUSER")
+    async with sleeper(shop), sleeper(other_shop, partial(psycopg.connect, user=role)):
+        await eventually(lambda: listeners_of(shop) and listeners_of(other_shop))
+        assert listeners_of(shop) != listeners_of(other_shop)
+
+
+async def test_a_worker_with_an_old_psycopg_says_once_that_it_only_polls(shop, caplog, monkeypatch):
+    """Before psycopg 3.2, notifies() has no timeout."""
+    monkeypatch.setattr(psycopg.Connection, "notifies", lambda connection: iter([]))
+    async with Worker(sleeper(shop).queue):
+        await eventually(lambda: "psycopg 3.2.4" in caplog.text)
+        await check_waking(shop)
+        assert listeners_of(shop) == []
+    assert caplog.text.count("only polls") == 1

@@ -83,7 +83,7 @@ foreach my $way (sort keys %source_of)
 	my ($packages) = glob("$venv/lib/python3.*/site-packages");
 	my ($info) = glob("$packages/*.dist-info");
 
-	unlike(slurp_file("$info/METADATA"), qr/^Requires-Dist:/m, '... which needs no other package');
+	unlike(slurp_file("$info/METADATA"), qr/^Requires-Dist:(?!.*; extra ==)/m, '... which needs no other package');
 	ok(-f "$packages/pg_outbox/py.typed" && -s "$info/licenses/LICENSE", '... and has its types and its licence');
 	is(run_in($work, "PYTHONPATH=$packages", "$bin/python", '-S', '-c', 'import pg_outbox'), '',
 		'... and imports with only the standard library');

@@ -1,7 +1,7 @@
 """The driver asyncpg."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from contextlib import suppress
 from typing import Any, Self
 
@@ -12,7 +12,7 @@ from .._driver.driver import Driver, Rows
 
 
 class Asyncpg(Driver):
-    _is_watching = False
+    _watched: Set[str] = frozenset()
 
     @classmethod
     async def connect(cls, url: str) -> Self:
@@ -28,13 +28,12 @@ class Asyncpg(Driver):
         if self.is_in_transaction():
             await self.execute("COMMIT")
 
-    async def watch(self, channel: str, seconds: float, on_notification: Callable[[], None]) -> None:
-        if not self._is_watching:
-            await self.connection.add_listener(channel, lambda *_: on_notification())
-            self._is_watching = True
+    async def watch(self, channels: Set[str], seconds: float, on_notification: Callable[[str], None]) -> None:
+        for channel in channels - self._watched:
+            await self.connection.add_listener(channel, lambda *details: on_notification(details[2]))
+            self._watched |= {channel}
             # asyncpg has dropped the notifications that came before it had a callback.
-            on_notification()
-            return
+            on_notification(channel)
         lost = asyncio.Event()
 
         def on_lost(_: Any) -> None:

@@ -1,6 +1,7 @@
 """The driver psycopg 3. The library's cursors ignore the application's factories, and prepare nothing."""
 
-from collections.abc import Callable
+import inspect
+from collections.abc import Callable, Set
 from typing import Any, Self
 
 from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor
@@ -15,6 +16,11 @@ _OUTSIDE = (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
 
 
 class _Base(Driver):
+    @classmethod
+    def why_it_cannot_watch(cls) -> str | None:
+        has_timeout = "timeout" in inspect.signature(Connection.notifies).parameters
+        return None if has_timeout else "its psycopg is too old. Install psycopg 3.2.4 or newer."
+
     def is_in_transaction(self) -> bool:
         return self.connection.pgconn.transaction_status not in _OUTSIDE
 
@@ -57,9 +63,9 @@ class Psycopg(_Base):
         self.connection.commit()
         self.connection.autocommit = True
 
-    async def watch(self, channel: str, seconds: float, on_notification: Callable[[], None]) -> None:
-        for _ in self.connection.notifies(timeout=seconds):
-            on_notification()
+    async def watch(self, channels: Set[str], seconds: float, on_notification: Callable[[str], None]) -> None:
+        for notification in self.connection.notifies(timeout=seconds):
+            on_notification(notification.channel)
 
     async def _close(self) -> None:
         # Closing under a running statement frees memory that is in use. Then the garbage collector has to close it.
@@ -90,9 +96,9 @@ class AsyncPsycopg(_Base):
         await self.connection.commit()
         await self.connection.set_autocommit(True)
 
-    async def watch(self, channel: str, seconds: float, on_notification: Callable[[], None]) -> None:
-        async for _ in self.connection.notifies(timeout=seconds):
-            on_notification()
+    async def watch(self, channels: Set[str], seconds: float, on_notification: Callable[[str], None]) -> None:
+        async for notification in self.connection.notifies(timeout=seconds):
+            on_notification(notification.channel)
 
     async def _close(self) -> None:
         # A running statement has registered the socket's number with the event loop, so the number must stay in use.

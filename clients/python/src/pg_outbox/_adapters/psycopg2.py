@@ -2,7 +2,7 @@
 
 import selectors
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from typing import Self
 
 import psycopg2
@@ -32,15 +32,14 @@ class Psycopg2(Driver):
         self.connection.commit()
         self.connection.autocommit = True
 
-    async def watch(self, channel: str, seconds: float, on_notification: Callable[[], None]) -> None:
+    async def watch(self, channels: Set[str], seconds: float, on_notification: Callable[[str], None]) -> None:
         end = time.monotonic() + seconds
         with selectors.DefaultSelector() as selector:
             selector.register(self._fileno(), selectors.EVENT_READ)
             while (left := end - time.monotonic()) > 0:
                 self.connection.poll()
-                if self.connection.notifies:
-                    self.connection.notifies.clear()
-                    on_notification()
+                while self.connection.notifies:
+                    on_notification(self.connection.notifies.pop().channel)
                 selector.select(left)
 
     def is_in_transaction(self) -> bool:

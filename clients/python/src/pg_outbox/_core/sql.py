@@ -182,8 +182,11 @@ def can_call(signature: str) -> Statement:
 
 IS_READ_COMMITTED = Statement("SELECT current_setting('default_transaction_isolation') = 'read committed'")
 
-HAS_CONNECTION_LIMIT = Statement("""
-    SELECT greatest(rolconnlimit, datconnlimit) >= 0 FROM pg_roles, pg_database
+# The first column says whether connections are limited. The others tell the server, the database and the role.
+LIMIT_AND_PLACE = Statement("""
+    SELECT greatest(rolconnlimit, datconnlimit) >= 0, extract(epoch FROM pg_postmaster_start_time())::text,
+        current_setting('port'), datname::text, current_user::text
+    FROM pg_roles, pg_database
     WHERE rolname = session_user AND datname = current_database()""")
 
 

@@ -37,7 +37,14 @@ class _OpenTelemetry:
         )
 
 
-_load = cache(_OpenTelemetry)
+@cache
+def _load() -> _OpenTelemetry | None:
+    """Another package can have imported an old API, and that must not make enqueue() fail."""
+    try:
+        return _OpenTelemetry()
+    except (ImportError, AttributeError, TypeError) as error:
+        logger.warning("there are no traces or metrics, because they need opentelemetry-api 1.30 or newer: %s", error)
+        return None
 
 
 def _open_telemetry() -> _OpenTelemetry | None:

@@ -4,7 +4,7 @@ import os
 import socket
 import threading
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Set
 from contextlib import suppress
 from typing import Any, Self
 
@@ -38,8 +38,8 @@ class Driver(ABC):
         """Commits what the application has sent on connecting. From then on, the driver sends no BEGIN by itself."""
 
     @abstractmethod
-    async def watch(self, channel: str, seconds: float, on_notification: Callable[[], None]) -> None:
-        """Reports notifications for up to this time. It returns or raises earlier if the connection is lost."""
+    async def watch(self, channels: Set[str], seconds: float, on_notification: Callable[[str], None]) -> None:
+        """Reports the channel of each notification for this time. It returns or raises earlier after a disconnect."""
 
     @abstractmethod
     def is_in_transaction(self) -> bool:
@@ -55,6 +55,11 @@ class Driver(ABC):
     @abstractmethod
     async def _close(self) -> None:
         """Closes the connection, unless that would wait for a statement or harm it."""
+
+    @classmethod
+    def why_it_cannot_watch(cls) -> str | None:
+        """Returns None unless the installed version of the driver is too old for watch()."""
+        return None
 
     def begin_command(self) -> str:
         return "BEGIN"
