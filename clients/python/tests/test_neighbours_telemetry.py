@@ -1,12 +1,15 @@
 """A worker beside Sentry, dictConfig(), structlog and the instrumentations of OpenTelemetry."""
 
 import logging.config
+import os
 import subprocess
 import sys
 from contextlib import contextmanager
 from contextvars import ContextVar
+from functools import partial
 
 import psycopg
+import pytest
 from opentelemetry import context
 
 from pg_outbox.psycopg import Queue
@@ -114,3 +117,24 @@ with psycopg.connect() as connection, connection.transaction(force_rollback=True
 """
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert (result.returncode, result.stderr.count("opentelemetry-api 1.30")) == (0, 1)
+
+
+def test_the_instrumentation_of_asyncpg_sees_the_handler_but_no_poll(shop, monkeypatch):
+    """Like this stand-in, it wraps the methods with wrapt, and ignores the key that suppresses the others."""
+    asyncpg, wrapt = pytest.importorskip("asyncpg"), pytest.importorskip("wrapt")
+    from pg_outbox.asyncpg import AsyncQueue
+
+    queue, traced = AsyncQueue(shop.queue, partial(asyncpg.connect, host=os.environ["PGHOST"])), []
+
+    @queue.on("placed")
+    async def handle(event, connection):
+        await connection.fetch("SELECT 'the work'")
+
+    async def instrumented(fetch, connection, arguments, options):
+        traced.append(arguments[0])
+        return await fetch(*arguments, **options)
+
+    monkeypatch.setattr(asyncpg.Connection, "fetch", wrapt.FunctionWrapper(asyncpg.Connection.fetch, instrumented))
+    shop.put("1")
+    shop.work(queue)
+    assert traced == ["SELECT 'the work'"]

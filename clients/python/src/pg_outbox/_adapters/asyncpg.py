@@ -1,12 +1,15 @@
 """The driver asyncpg."""
 
 import asyncio
+import inspect
 from collections.abc import Callable, Set
 from contextlib import suppress
+from functools import partial
 from typing import Any, Self
 
 import asyncpg
 
+from .._core import telemetry
 from .._core.sql import Statement
 from .._driver.driver import Driver, Rows
 
@@ -22,7 +25,11 @@ class Asyncpg(Driver):
         await self.connection.execute(sql)
 
     async def fetch(self, statement: Statement) -> Rows:
-        return list(await self.connection.fetch(statement.with_placeholders("${}"), *statement.values))
+        fetch = self.connection.fetch
+        if telemetry.is_untraced():
+            # OpenTelemetry's instrumentation wraps this method, and cannot be suppressed like those of other drivers.
+            fetch = partial(inspect.unwrap(asyncpg.Connection.fetch), self.connection)
+        return list(await fetch(statement.with_placeholders("${}"), *statement.values))
 
     async def use_autocommit(self) -> None:
         if self.is_in_transaction():

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("pg_outbox")
 
 _SCOPE = "pg-outbox-client"
+_SUPPRESS = "suppress_instrumentation"
 _TRACE_HEADERS = ("traceparent", "tracestate")
 _TRACEPARENT = re.compile(r"00-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}")
 _BUCKETS = [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10]
@@ -131,13 +132,13 @@ class Observation:
 
 @contextmanager
 def untraced() -> Iterator[None]:
-    """The instrumentations of drivers obey the key, with any sampler. The default sampler also obeys the parent."""
+    """Most instrumentations obey the key, with any sampler. The default sampler also obeys the parent."""
     api = _open_telemetry()
     token = None
     if api:
         unsampled = api.trace.NonRecordingSpan(api.trace.SpanContext(2**128 - 1, 1, is_remote=False))
         parent = api.trace.set_span_in_context(unsampled)
-        token = api.context.attach(api.context.set_value("suppress_instrumentation", True, parent))
+        token = api.context.attach(api.context.set_value(_SUPPRESS, True, parent))
     try:
         with own_sentry_scope():
             if sentry := sys.modules.get("sentry_sdk"):
@@ -146,6 +147,11 @@ def untraced() -> Iterator[None]:
     finally:
         if api and token:
             api.context.detach(token)
+
+
+def is_untraced() -> bool:
+    api = _open_telemetry()
+    return bool(api and api.context.get_value(_SUPPRESS))
 
 
 def own_sentry_scope() -> AbstractContextManager[object]:
