@@ -1,4 +1,5 @@
 # The code and the commands of docs/python.md lead to a handled event, as printed, and its test passes without NATS.
+# The page of 1.7.0 runs too, because programs for a release must keep working.
 # install.pl covers the ways to install.
 
 use strict;
@@ -9,6 +10,7 @@ use File::Path qw(make_path);
 use IPC::Run;
 use OutboxDocs;
 use OutboxPython;
+use OutboxRelease qw(released_blocks);
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
@@ -17,10 +19,13 @@ use Test::More;
 needs_python();
 
 my ($bin) = python_bins();
-my $project = PostgreSQL::Test::Utils::tempdir('project');
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => "listen_addresses = '127.0.0.1'");
-my @blocks = map { $_->{text} } blocks('docs/python.md');
+my $server = '127.0.0.1:' . $node->port;
+my $orders = 0;
+
+# The page that is being checked, and the folder with its files.
+my (@blocks, $project);
 
 # What the page expects an application to have.
 my %files = (
@@ -40,6 +45,7 @@ class Invoice(models.Model):
     total = models.DecimalField(max_digits=12, decimal_places=2)
 PYTHON
 from decimal import Decimal
+from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 class Base(DeclarativeBase):
     id: Mapped[int] = mapped_column(primary_key=True)
@@ -49,6 +55,23 @@ class Order(Base):
 class Invoice(Base):
     __tablename__ = "shop_invoice"
     order_id: Mapped[int]
+db = SQLAlchemy()
+PYTHON
+
+# conda-forge has no django-tenants.
+$files{'django_tenants/utils.py'} = <<'PYTHON';
+from contextlib import contextmanager
+schemas = []
+@contextmanager
+def schema_context(schema):
+    schemas.append(schema)
+    yield
+PYTHON
+my $test_of_hook = <<'PYTHON';
+def test_the_hook_chooses_the_tenant(db):
+    from django_tenants.utils import schemas
+    billing.deliver("order", 43, "placed", {"total": "1"}, headers={"tenant": "acme"})
+    assert schemas == ["acme"]
 PYTHON
 
 sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
@@ -76,12 +99,12 @@ sub run_ok
 	return ok(IPC::Run::run(in_project($command), '<', \'', '>&', \$out), $name) || diag($out);
 }
 
-# Starts a server or a worker. The order with this id must get its invoice after the command, which places it.
+# Starts a server or a worker. The order that the command places must get its invoice.
 sub check_first_event
 {
-	my ($name, $id, $server, $command) = @_;
-	my $out = '';
-	my $process = IPC::Run::start(in_project($server), '<', \'', '>&', \$out);
+	my ($name, $worker, $command) = @_;
+	my ($id, $out) = (++$orders, '');
+	my $process = IPC::Run::start(in_project($worker), '<', \'', '>&', \$out);
 
 	run_ok($command, "$name: an order is placed");
 	ok(wait_for_query($node, 'postgres', "SELECT array_agg(total) = '{99.50}' FROM shop_invoice WHERE order_id = $id"),
@@ -92,12 +115,6 @@ sub check_first_event
 	return;
 }
 
-make_path("$project/shop");
-%files = (%files, 'shop/__init__.py' => '', map { /\A# (\S+\.py)\n/ ? ($1 => $_) : () } @blocks);
-append_to_file("$project/$_", $files{$_}) foreach keys %files;
-sql('CREATE EXTENSION IF NOT EXISTS outbox; CREATE ROLE app LOGIN CREATEDB; GRANT CREATE ON SCHEMA public TO app');
-sql(printed(qr/subscribe_queue/));
-
 # Only the application may connect as its role.
 sub as_application
 {
@@ -106,20 +123,72 @@ sub as_application
 	return 'env PGHOST=127.0.0.1 PGPORT=' . $node->port . " PGUSER=app DJANGO_SETTINGS_MODULE=settings $command";
 }
 
-my ($place, $worker) = split(/\n/, printed(qr/outbox_worker/));
+# Writes the page's files into a new project.
+sub open_page
+{
+	@blocks = map { $_->{text} } @_;
+	$project = PostgreSQL::Test::Utils::tempdir('project');
+	my %all = (%files, 'shop/__init__.py' => '', map { /\A# (\S+\.py)\n/ ? ($1 => $_) : () } @blocks);
 
-run_ok(as_application('python manage.py migrate --run-syncdb'), 'Django creates the tables');
-check_first_event('Django', 1, as_application($worker), as_application($place));
+	$all{'test_hook.py'} = "from shop.outbox_handlers import billing\n" . printed(qr/schema_context/) . $test_of_hook;
+	make_path("$project/shop", "$project/django_tenants");
+	append_to_file("$project/$_", $all{$_}) foreach keys %all;
+	return;
+}
 
-my ($http_port, $server) = (PostgreSQL::Test::Cluster::get_free_port(), '127.0.0.1:' . $node->port);
-my ($export, $uvicorn, $curl) =
-  split(/\n/, printed(qr/^uvicorn/m) =~ s/8000/$http_port/gr =~ s{localhost/shop}{$server/postgres}r =~ s/ &$//mr);
+sub check_programs
+{
+	my ($page) = @_;
+	my ($place, $worker) = split(/\n/, printed(qr/outbox_worker/));
+	my $http_port = PostgreSQL::Test::Cluster::get_free_port();
+	my ($export, $uvicorn, $curl) =
+	  split(/\n/, printed(qr/^uvicorn/m) =~ s/8000/$http_port/gr =~ s{localhost/shop}{$server/postgres}r =~ s/ &$//mr);
 
-check_first_event('FastAPI', 2, ($export =~ s/^export/env/r) . " $uvicorn",
-	$curl =~ s/--retry 5/--retry @{[ slack(60) ]} --retry-delay 1 --noproxy 127.0.0.1 --fail/r);
+	sql(printed(qr/subscribe_queue/));
+	run_ok(as_application('python manage.py migrate --run-syncdb'), "$page: Django creates the tables") if !$orders;
+	check_first_event("$page, Django", as_application($worker), as_application($place));
+	check_first_event("$page, FastAPI", ($export =~ s/^export/env/r) . " $uvicorn",
+		$curl =~ s/--retry 5/--retry @{[ slack(60) ]} --retry-delay 1 --noproxy 127.0.0.1 --fail/r);
+	return;
+}
 
+sub check_flask
+{
+	my ($place) = split(/\n/, printed(qr/outbox_worker/));
+	my ($arguments) = page_text('docs/python.md') =~ /`pg-outbox (app:billing[^`]*)`/;
+
+	check_first_event('Flask',
+		"env DATABASE_URL=postgresql+psycopg://app\@$server/postgres python -m pg_outbox $arguments",
+		as_application($place));
+	return;
+}
+
+sub check_tests
+{
+	my ($page) = @_;
+
+	run_ok(as_application('python -m pytest -q --reuse-db shop'), "$page: its test passes without NATS");
+	run_ok(as_application('python -m pytest -q --reuse-db test_hook.py'), '... its hook runs');
+	is(sql('SELECT count(*) FROM shop_invoice'), $orders, '... and no invoice is left');
+	return;
+}
+
+my %blocks_of = (
+	'the page' => [ blocks('docs/python.md') ],
+	'the page of 1.7.0' => [ released_blocks('1.7.0', 'docs/python.md') ]);
+
+sql('CREATE EXTENSION IF NOT EXISTS outbox; CREATE ROLE app LOGIN CREATEDB; GRANT CREATE ON SCHEMA public TO app');
+foreach my $page (sort keys %blocks_of)
+{
+	open_page(@{ $blocks_of{$page} });
+	check_programs($page);
+	check_flask() if $page eq 'the page';
+}
 $nats->stop;
-run_ok(as_application('python -m pytest -q --reuse-db shop'), "the page's test passes without NATS");
-is(sql('SELECT count(*) FROM shop_invoice'), 2, '... and leaves no invoice');
+foreach my $page (sort keys %blocks_of)
+{
+	open_page(@{ $blocks_of{$page} });
+	check_tests($page);
+}
 check_no_crash($node);
 done_testing();
