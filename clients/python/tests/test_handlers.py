@@ -77,6 +77,41 @@ def test_a_sound_annotation_gets_no_warning(shop, caplog, annotation):
     assert warnings_of(caplog) == []
 
 
+def generator(event, connection):
+    yield connection.execute("INSERT INTO effects VALUES ('generator')")
+
+
+async def async_generator(event, connection):
+    yield connection.execute("INSERT INTO effects VALUES ('async generator')")
+
+
+@pytest.mark.parametrize("handler", [generator, async_generator])
+def test_a_generator_is_named_at_the_start_and_consumes_no_event(shop, caplog, handler):
+    queue = Queue(shop.queue, psycopg.connect)
+    queue.on("placed")(handler)
+    shop.put("1")
+    shop.work(queue)
+    assert (shop.effects(), list(shop.errors())) == ([], ["1"])
+    (warning,) = warnings_of(caplog)
+    assert "yield" in warning
+
+
+def test_the_halves_of_a_batch_get_fresh_payloads_and_headers(shop):
+    queue, seen = Queue(shop.queue, psycopg.connect), []
+
+    @queue.on_batch("placed")
+    def handle(events, connection):
+        for event in events:
+            seen.append((event.payload.pop("total", None), "spoiled" in event.headers))
+            event.headers["spoiled"] = "yes"
+        if len(events) > 1:
+            raise ValueError
+
+    shop.put("1", "2", payload={"total": 5})
+    shop.work(queue)
+    assert seen == [(5, False)] * 4
+
+
 def caused(error, cause):
     error.__cause__ = cause
     return error
