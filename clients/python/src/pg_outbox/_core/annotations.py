@@ -6,17 +6,20 @@ from functools import cache
 from types import NoneType, UnionType
 from typing import Annotated, Any, NotRequired, Required, Union, get_args, get_origin, get_type_hints
 
+_BARE = (type, UnionType)
 # ReadOnly needs Python 3.13.
 _QUALIFIERS = (Required, NotRequired, getattr(typing, "ReadOnly", Required))
 
 
 def bare(kind: Any) -> Any:
     """Returns the type behind aliases, qualifiers and metadata. Metadata for pydantic's choice of a model stays."""
-    if isinstance(kind, type):
+    if isinstance(kind, _BARE):
         return kind
     origin = get_origin(kind)
     if origin in _QUALIFIERS or (origin is Annotated and not is_choice_of_models(kind)):
         return bare(get_args(kind)[0])
+    if isinstance(origin, type):
+        return kind
     # A NewType has the first, and an alias of the statement "type" the second.
     if meant := getattr(kind, "__supertype__", None) or getattr(kind, "__value__", None):
         return bare(meant)
@@ -40,8 +43,10 @@ def is_model(kind: Any) -> bool:
 def is_choice_of_models(kind: Any) -> bool:
     """Returns whether it is a union of pydantic's models, with or without None and a discriminator."""
     union = get_args(kind)[0] if get_origin(kind) is Annotated else kind
-    members = [bare(member) for member in get_args(union) if member is not NoneType] if is_union(union) else []
-    return len(members) > 1 and all(is_model(member) or is_choice_of_models(member) for member in members)
+    members = [member for member in get_args(union) if member is not NoneType]
+    if len(members) < 2 or not is_union(union):
+        return False
+    return all(is_model(member) or is_choice_of_models(member) for member in map(bare, members))
 
 
 # The key is an id, because metadata need not be hashable, and unions that differ in their order are equal.

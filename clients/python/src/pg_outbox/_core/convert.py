@@ -59,10 +59,14 @@ class _Conversion:
 
     def convert(self, kind: Any, value: Any, path: str) -> Any:
         kind = bare(kind)
-        origin, arguments = get_origin(kind) or kind, get_args(kind)
+        # Most values belong to these classes, so they are spared the look at an origin.
+        if isinstance(kind, type):
+            if kind in _SCALARS:
+                return _scalar(kind, value, path)
+            if isinstance(value, dict) and is_record(kind):
+                return self._record(kind, value, path)
 
-        if origin in _SCALARS:
-            return _scalar(origin, value, path)
+        origin, arguments = get_origin(kind) or kind, get_args(kind)
         if kind in (Any, object):
             return _with_floats(value)
         if origin is Literal and value in arguments:
@@ -71,8 +75,6 @@ class _Conversion:
             return self._collection(origin, arguments, value, path)
         if origin in _MAPPINGS and isinstance(value, dict):
             return self._mapping(arguments, value, path)
-        if is_record(kind) and isinstance(value, dict):
-            return self._record(kind, value, path)
         if is_choice_of_models(kind):
             return self._counted(adapter_of(kind).validate_python(value))
         if is_union(kind):
