@@ -37,5 +37,6 @@ export default defineConfig(js.configs.recommended, ts.configs.recommendedTypeCh
 }, {
 	files: ['test/jest.test.cjs'],
 	extends: [ts.configs.disableTypeChecked],
+	languageOptions: { globals: { process: 'readonly', require: 'readonly', URL: 'readonly' } },
 	rules: { '@typescript-eslint/no-require-imports': 'off' },
 })

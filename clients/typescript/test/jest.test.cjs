@@ -1,5 +1,5 @@
 // Jest runs a test in a realm of its own, and can replace its timers. This file needs the real Jest.
-/* global afterAll, describe, expect, it, jest, process, require, URL */
+/* global afterAll, describe, expect, it, jest */
 const { randomUUID } = require('node:crypto')
 const { sql } = require('drizzle-orm')
 const { drizzle } = require('drizzle-orm/node-postgres')
