@@ -252,16 +252,16 @@ sub begin_late_halves
 
 	$worker->sql('CREATE SEQUENCE calls; GRANT USAGE ON calls TO app');
 	$rival->query_safe('SELECT pg_advisory_lock(1)');
-	$worker->put_all([ 'slow half/1', [ $slow, work() ] ], _sound('slow half/2', 'waiting half/1'),
+	$worker->put_all([ 'slow half/1', [ $slow, work() ] ], _sound('first half/1', 'waiting half/1'),
 		[ 'guilty/1', [ step(fail => 'no') ], [ work() ] ]);
 	return sub {
 		eventually($workers, 'a half does not wait beyond its lease',
 			sub { $_->have_left('waiting half/1') }, 30 + $lease_seconds);
 		$rival->quit;
 		each_is_done($workers, '... and the other is handled',
-			'slow half/1', 'slow half/2', 'waiting half/1', 'guilty/1');
+			'slow half/1', 'first half/1', 'waiting half/1', 'guilty/1');
 		each_is($workers, '... at no cost for the sound messages',
-			sub { $_->attempts_of('slow half/1', 'slow half/2', 'waiting half/1') }, '1');
+			sub { $_->attempts_of('slow half/1', 'first half/1', 'waiting half/1') }, '1');
 		stop_workers($workers);
 	};
 }
