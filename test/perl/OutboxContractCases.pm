@@ -23,6 +23,9 @@ $cannot_pass{$_}{'accepts an event without a transaction'} = 'Python refuses'
 $cannot_pass{$_}{'sends several statements'} = 'a write that follows `ROLLBACK` in the same text'
   foreach qw(psycopg psycopg_async asyncpg sqlalchemy django);
 
+# asyncpg has no call for a commit.
+$cannot_pass{asyncpg}{'sound rollback after a commit'} = 'refuse the text `COMMIT`';
+
 sub cannot_pass { my ($client) = @_; return %{ $cannot_pass{$client} // {} } }
 
 # step(KIND), step(KIND => TEXT) or step(KIND => STEP, STEP...)
