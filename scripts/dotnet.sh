@@ -51,10 +51,24 @@ check_last_release() {
 	export OUTBOX_DOTNET_RELEASED=$folder
 }
 
+# For suite_dotnet. OUTBOX_DOTNET_GUIDE is like OUTBOX_DOTNET, but has the guide's programs of 1.7.0 on today's
+# libraries. Without the history it stays unset.
+build_released_guide() {
+	local commit folder=$WORK/dotnet-guide
+	commit=$(awk '$1 == "1.7.0" { print $2 }' "$ROOT/sql/update/RELEASED")
+	if ! git -C "$ROOT" cat-file -e "$commit" 2>/dev/null; then
+		go_on_without 'the commit of release 1.7.0 in the history, for its .NET programs'
+		return 0
+	fi
+	check "the programs of 1.7.0 compile" "$ROOT/test/dotnet-contract/build-guide.sh" "$folder" 1.7.0 || return 0
+	give_to_postgres "$folder"
+	export OUTBOX_DOTNET_GUIDE=$folder/bin
+}
+
 # For scripts/test: one build for all TAP files, with the caller's NuGet sources and cache. Without it they skip.
 suite_dotnet() {
 	local solution=$WORK/src/test/dotnet/All.slnx
-	unset OUTBOX_DOTNET OUTBOX_DOTNET_PACKED OUTBOX_DOTNET_RELEASED
+	unset OUTBOX_DOTNET OUTBOX_DOTNET_PACKED OUTBOX_DOTNET_RELEASED OUTBOX_DOTNET_GUIDE
 	if ! has_dotnet; then
 		! command -v dotnet >/dev/null || go_on_without 'version 10 of the .NET SDK'
 		return 0
@@ -68,6 +82,7 @@ suite_dotnet() {
 			export OUTBOX_DOTNET_PACKED=$WORK/packed
 		fi
 		! tap_needs OUTBOX_DOTNET_RELEASED || check_last_release
+		! tap_needs OUTBOX_DOTNET_GUIDE || build_released_guide
 		give_to_postgres "$WORK/src/examples/dotnet"
 		export OUTBOX_DOTNET=$WORK/src/examples/dotnet/build/bin
 	fi

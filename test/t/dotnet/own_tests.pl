@@ -33,6 +33,14 @@ foreach my $edition (qw(extension kit))
 
 	local @ENV{qw(TEST_OWNER TEST_SERVICE)} = map { "$connection;Username=$_" } qw(owner registrations);
 	check_xunit('Registrations.Tests', $edition);
+
+	# The guide of 1.7.0 has printed the producer of that release's example.
+  SKIP:
+	{
+		local $ENV{OUTBOX_DOTNET} = $ENV{OUTBOX_DOTNET_GUIDE} or skip 'the programs of 1.7.0 were not built', 1;
+
+		check_xunit('Registrations.Tests', "1.7.0, $edition");
+	}
 	check_no_crash($node);
 	$node->stop;
 }

@@ -34,23 +34,42 @@ local $ENV{TEST_PORT} = $node->port;
 check_xunit('Recipes', 'queues', 'FullyQualifiedName~Recipes.Queues.');
 
 # The example's worker starts before its migration.
-my $out = '';
-local $ENV{ConnectionStrings__Billing} = "Host=127.0.0.1;Port=$ENV{TEST_PORT};Database=kit;Username=app";
-my $worker = IPC::Run::start([ 'setpriv', '--pdeathsig', 'KILL', 'dotnet', assembly('Billing') ],
-	'<', '/dev/null', '>', \$out, '2>&1', IPC::Run::timeout(slack(180)));
+sub check_worker
+{
+	my ($label) = @_;
+	my $out = '';
+	local $ENV{ConnectionStrings__Billing} = "Host=127.0.0.1;Port=$ENV{TEST_PORT};Database=kit;Username=app";
+	my $worker = IPC::Run::start([ 'setpriv', '--pdeathsig', 'KILL', 'dotnet', assembly('Billing') ],
+		'<', '/dev/null', '>', \$out, '2>&1', IPC::Run::timeout(slack(180)));
 
-ok(wait_until(60, sub { $worker->pump_nb; $out =~ /subscribe_queue/ }), 'the worker says that its queue is missing');
-$node->safe_psql('kit', $subscribe);
-$node->safe_psql('kit', <<'SQL');
+	ok(wait_until(60, sub { $worker->pump_nb; $out =~ /subscribe_queue/ }), "$label says that its queue is missing");
+	$node->safe_psql('kit', $subscribe);
+	$node->safe_psql('kit', <<'SQL');
 SELECT outbox.put_message('billing', 'registration', '1', type,
 	jsonb_build_object('registrationId', gen_random_uuid(), 'amount', 250))
 FROM unnest('{registered, paid, refunded}'::text[]) type
 SQL
-my $amounts = q{SELECT string_agg(amount::text, ' ' ORDER BY id) FROM invoices};
-ok(wait_until(60, sub { $worker->pump_nb; $node->safe_psql('kit', $amounts) eq '250 -250' }),
-	'... and handles each type of event once it is there') or diag($out);
-$worker->signal('TERM');
-ok($worker->finish, 'SIGTERM ends it with status 0') or diag($out);
+	my $amounts = q{SELECT string_agg(amount::text, ' ' ORDER BY id) FROM invoices};
+	ok(wait_until(60, sub { $worker->pump_nb; $node->safe_psql('kit', $amounts) eq '250 -250' }),
+		'... and handles each type of event once it is there') or diag($out);
+	$worker->signal('TERM');
+	ok($worker->finish, 'SIGTERM ends it with status 0') or diag($out);
+	return;
+}
+
+check_worker('the worker');
+
+# These tests hold the handlers that the guide of 1.7.0 has printed.
+SKIP:
+{
+	local $ENV{OUTBOX_DOTNET} = $ENV{OUTBOX_DOTNET_GUIDE} or skip 'the programs of 1.7.0 were not built', 1;
+	my @tests = qw(Testing Batching MediatingOnExtension HandlingOnExtension.AnEventWithADerivedId);
+
+	$node->safe_psql($_, 'TRUNCATE invoices') foreach qw(extension kit);
+	$node->safe_psql('kit', q{SELECT outbox.unsubscribe('OUTBOX', 'billing', forget => true)});
+	check_xunit('Recipes', '1.7.0', join('|', map { "FullyQualifiedName~Recipes.Queues.$_" } @tests));
+	check_worker('the worker of 1.7.0');
+}
 
 check_no_crash($node);
 done_testing();

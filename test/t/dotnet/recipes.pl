@@ -63,5 +63,21 @@ ok(wait_until(60, sub { $worker->pump_nb; return $out =~ /reading outbox/ }), '.
 $worker->signal('KILL');
 $worker->finish;
 
+# This test holds the recipe for Identity that the guide of 1.7.0 has printed.
+SKIP:
+{
+	local $ENV{OUTBOX_DOTNET} = $ENV{OUTBOX_DOTNET_GUIDE} or skip 'the programs of 1.7.0 were not built', 1;
+
+	# Each run creates the tables anew.
+	$node->safe_psql('extension', <<'SQL');
+SET client_min_messages = warning;
+DROP SCHEMA public CASCADE;
+CREATE SCHEMA public AUTHORIZATION owner;
+GRANT USAGE ON SCHEMA public TO PUBLIC;
+ALTER DEFAULT PRIVILEGES FOR ROLE owner IN SCHEMA public GRANT SELECT, INSERT, UPDATE, DELETE ON TABLES TO PUBLIC;
+SQL
+	check_xunit('Recipes', '1.7.0', 'FullyQualifiedName~SavingOnExtension.OnlyAChangeThatIdentityAccepts');
+}
+
 check_no_crash($node);
 done_testing();
