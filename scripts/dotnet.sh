@@ -62,7 +62,7 @@ build_released_guide() {
 	fi
 	check "the programs of 1.7.0 compile" "$ROOT/test/dotnet-contract/build-guide.sh" "$folder" 1.7.0 || return 0
 	give_to_postgres "$folder"
-	export OUTBOX_DOTNET_GUIDE=$folder/bin
+	export OUTBOX_DOTNET_GUIDE=$folder/build/bin
 }
 
 # For scripts/test: one build for all TAP files, with the caller's NuGet sources and cache. Without it they skip.

@@ -132,6 +132,8 @@ internal sealed class Run(
     {
         await using var command = db.Database.GetDbConnection().CreateCommand();
         command.CommandText = text;
+        // A case may hold a lock for longer than the default of 30 seconds.
+        command.CommandTimeout = 0;
         await command.ExecuteNonQueryAsync();
     }
 

@@ -1,7 +1,7 @@
 #!/bin/bash
 #
 # build-guide.sh FOLDER VERSION: builds the example and the tests of a release, unchanged, on the libraries of the
-# checkout. Together they hold all C# that the release's guide has printed. FOLDER/bin gets the programs.
+# checkout. Together they hold all C# that the release's guide has printed. FOLDER/build/bin gets the programs.
 
 set -euo pipefail
 root=$(realpath "$(dirname "$0")/../..")
@@ -27,4 +27,4 @@ cat >"$folder/Guide.slnx" <<'XML'
 XML
 
 # The analyzers take much of a build's time, and have seen this code before.
-"${DOTNET_BUILD[@]}" "$folder/Guide.slnx" --artifacts-path "$folder" -p:RunAnalyzers=false -p:NuGetAudit=false
+"${DOTNET_BUILD[@]}" "$folder/Guide.slnx" --artifacts-path "$folder/build" -p:RunAnalyzers=false -p:NuGetAudit=false
