@@ -224,6 +224,28 @@ public abstract class Working(string database) : QueueTest(database)
     }
 
     [Fact]
+    public async Task ASingletonContextGetsOneWarning()
+    {
+        await HandleDue(
+            Record, services => services.AddDbContext<Depot>(options => Configure(options), ServiceLifetime.Singleton));
+
+        Assert.Contains("scoped", Assert.Single(Complaints).Text);
+    }
+
+    [Fact]
+    public async Task RetryAfterIsLoggedWithItsCauseAndWithoutAStackTrace()
+    {
+        await Put("a/1");
+
+        await Start((_, _, _) => throw new RetryAfterException(TimeSpan.FromDays(1), "busy", new IOException("429")));
+        await WaitUntil(() => Complaints.Any());
+
+        var (text, error) = Assert.Single(Complaints);
+        Assert.Matches("busy.*429", text);
+        Assert.Null(error);
+    }
+
+    [Fact]
     public async Task AReadOnlyConnectionIsExplained()
     {
         Settings = "Options=-c default_transaction_read_only=on";

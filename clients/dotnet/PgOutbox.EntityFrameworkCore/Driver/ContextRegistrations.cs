@@ -4,7 +4,7 @@ using Microsoft.Extensions.DependencyInjection;
 
 namespace PgOutbox;
 
-// The registrations through which one scope can get several instances of a queue's context.
+// How the application has registered a queue's context, and through which services a scope can get further instances.
 internal sealed class ContextRegistrations
 {
     private readonly bool hasTransients;
@@ -20,6 +20,8 @@ internal sealed class ContextRegistrations
             // The last registration wins. Another context may not even be constructible outside a request.
             .Where(service => unkeyed.Last(other => other.ServiceType == service.ServiceType) == service)
             .Select(service => service.ServiceType)];
+        IsSingleton = unkeyed.FindLast(service => service.ServiceType == contextType)?.Lifetime
+            == ServiceLifetime.Singleton;
         // The contexts of a factory look like transient ones, and are separate on purpose.
         hasTransients = contexts.Any(service => service.Lifetime == ServiceLifetime.Transient)
             && unkeyed.All(service => service.ServiceType != typeof(IDbContextFactory<>).MakeGenericType(contextType));
@@ -27,6 +29,8 @@ internal sealed class ContextRegistrations
 
     // The services such as IDb in AddScoped<IDb, Db>(), each of which has its own instance.
     public IReadOnlyList<Type> Aliases { get; }
+
+    public bool IsSingleton { get; }
 
     // Only options that are made for each scope tell which scope a context is from.
     public bool IsTransientOf(IServiceProvider scope, DbContextOptions options) =>

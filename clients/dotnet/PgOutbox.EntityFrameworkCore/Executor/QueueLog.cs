@@ -129,6 +129,10 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
         {
             LogNoEventTypes(queue);
         }
+        if (definition.Registrations.IsSingleton)
+        {
+            LogSingleton(queue, definition.ContextType.Name);
+        }
     }
 
     private bool IsFirst(string warning, Type? subject = null) => warned.TryAdd((warning, subject), true);
@@ -209,4 +213,8 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
     [LoggerMessage(18, LogLevel.Warning,
         "Queue {Queue} names no event type, so no event reaches a handler. Name the types with On().")]
     private partial void LogNoEventTypes(string queue);
+
+    [LoggerMessage(19, LogLevel.Warning,
+        "Queue {Queue} needs a context for each attempt, but {ContextType} is a singleton. Register it as scoped.")]
+    private partial void LogSingleton(string queue, string contextType);
 }
