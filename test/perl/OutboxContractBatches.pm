@@ -13,6 +13,7 @@ use List::Util qw(max sum0);
 use OutboxContractCases;
 use OutboxContractChecks;
 use OutboxContractHandlers qw(cases_of handle_cases measurements);
+use OutboxContractSnoozing;
 use Test::More;
 
 our @EXPORT = qw(lengthen_leases check_batches check_batch_timeout check_batches_on_old_database
@@ -224,6 +225,28 @@ sub _check_hanging
 	return;
 }
 
+# It comes last, because the workers then handle single messages for a while.
+sub _check_deadlock
+{
+	my ($workers) = @_;
+	my @all = map { "deadlocked $_/1" } 1 .. 4;
+
+	foreach my $worker (@$workers)
+	{
+		my $calls = 'calls_of_' . $worker->queue;
+		my $deadlock = "DO \$\$ BEGIN IF nextval('$calls') = 1 THEN RAISE deadlock_detected; END IF; END \$\$";
+
+		$worker->sql("CREATE SEQUENCE $calls; GRANT USAGE ON $calls TO app");
+		$worker->put_all(_sound(@all[ 0 .. 2 ]), [ $all[3], [ work(), step(sql => $deadlock) ] ]);
+	}
+	each_is_done($workers, 'a batch deadlocks', @all);
+	each_is($workers, '... and is not halved', sub { join(' ', _sizes($_, @all)) }, '4 1 1 1 1');
+	each_is($workers, '... which costs no attempt', sub { $_->attempts_of(@all) }, '1');
+	each_is($workers, '... and one warning says to sort the rows',
+		sub { scalar grep { $_->{log} eq 'warning' && $_->{text} =~ /\bsort/i } $_->lines('log') }, 1);
+	return;
+}
+
 sub check_batches
 {
 	my ($workers) = @_;
@@ -233,10 +256,12 @@ sub check_batches
 	_check_halving($workers);
 	_check_fresh_payloads($workers);
 	_check_retry_after($workers);
+	check_snoozed_batch($workers);
 	_check_links($workers);
 	_check_seal($workers);
 	_check_hanging($workers, 'the server ends a hanging batch',
 		step(sql => 'SET LOCAL idle_in_transaction_session_timeout = 200'));
+	_check_deadlock($workers);
 	return;
 }
 
@@ -281,6 +306,7 @@ sub check_batch_timeout
 			  . $worker->put_statement('mixed/3', $payload) . ' COMMIT');
 	}
 	each_is_done($workers, 'a batch can ignore an unknown type', 'mixed/1', 'mixed/3');
+	eventually($workers, '... and logs it', sub { scalar $_->log_of('mixed/2') });
 	_check_hanging($workers, 'the timeout ends a batch');
 	return;
 }

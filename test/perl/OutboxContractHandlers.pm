@@ -247,6 +247,22 @@ sub _check_refused_outside
 	return;
 }
 
+sub _check_derived_id
+{
+	my ($workers) = @_;
+
+	$_->put('derives/1', [ (step(derive => 'billed é')) x 2 ]) foreach @$workers;
+	eventually($workers, 'a handler enqueues twice with a derived id', sub { $_->have_left('derives/1') });
+	each_is($workers, "... which is one event, with the manual's id and its options", sub {
+		$_->sql(<<"SQL");
+SELECT event_id = md5(U&'billed \\00E9 @{[ $_->id_of('derives/1') ]}')::uuid, not_before = '2100-01-01 00:00Z',
+	occurred_at = '2000-01-01 00:00Z', subject, priority, aggregate_version, content_type, dataschema, headers ->> 'a'
+FROM outbox.events WHERE aggregate_id = '@{[ $_->aggregate_of('derives') ]}'
+SQL
+	}, 't|t|t|outbox.derived|5|7|application/x+json|urn:derived|b');
+	return;
+}
+
 # The log, traces and metrics.
 sub check_signals
 {
@@ -272,6 +288,7 @@ sub check_signals
 
 		return $failed > 0 && $failed < @durations;
 	});
+	_check_derived_id($workers);
 	_check_accepted_outside([ grep { !_refuses_outside($_) } @$workers ]);
 	_check_refused_outside([ grep { _refuses_outside($_) } @$workers ]);
 	return;
@@ -336,12 +353,20 @@ sub check_leniency
 			$worker->id_of('structured/1'), $payload);
 
 		$worker->sql($worker->put_statement('ignored/1', $payload, type => 'unknown')
+			  . $worker->put_statement('ignored/2', $payload, type => 'unknown')
+			  . $worker->put_statement('ignored/3', $payload, type => 'misspelt')
 			  . $worker->put_statement('structured/1', $envelope,
 				headers => { 'Content-Type' => 'application/cloudevents+json' }));
 		$worker->put('wait/1', [ step(retry_after => 3_600_000) ]);
 	}
 	each_is_done($workers, 'a structured event is read like a binary one', 'structured/1');
-	eventually($workers, 'an unknown type can be ignored', sub { $_->have_left('ignored/1') });
+	eventually($workers, 'an unknown type can be ignored', sub { $_->have_left(map { "ignored/$_" } 1 .. 3) });
+	eventually($workers, '... and the first event of each type is logged', sub {
+		my $worker = $_;
+
+		return join(' ', map { "$_->{log} $_->{eventType}" } map { $worker->log_of("ignored/$_") } 1 .. 3) eq
+		  'warning unknown warning misspelt';
+	});
 	each_is($workers, '... and reaches no handler', sub { $_->effects_of('ignored') }, 'nothing, 0 events');
 	eventually($workers, "the role's defaults don't change a wait",
 		sub { $_->are(q{due_at - now() BETWEEN '50 min' AND '1 hour'}, 'wait/1') });

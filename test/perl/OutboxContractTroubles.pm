@@ -12,6 +12,7 @@ use warnings;
 use Exporter 'import';
 use OutboxContractCases;
 use OutboxContractChecks;
+use OutboxContractSnoozing;
 use OutboxTest;
 use PostgreSQL::Test::Utils qw(slurp_file);
 use Test::More;
@@ -206,6 +207,7 @@ sub check_old_database
 	my ($workers, $node) = @_;
 
 	check_plain_work($workers);
+	check_snooze_on_old_database($workers);
 	foreach my $worker (@$workers)
 	{
 		$worker->put_all([ 'retry/1', [ step(retry_after => 3_600_000) ] ],

@@ -133,14 +133,15 @@ sub id_of
 
 sub aggregate_of { my ($self, $name) = @_; return "$self->{queue} " . ($name =~ s{/\d+$}{}r) }
 
-# The statement that stores a message with this text of a payload. The options are type, headers and queue.
+# The statement that stores a message with this text of a payload. The options are type, aggregate_type, headers and
+# queue.
 sub put_statement
 {
 	my ($self, $name, $payload, %opt) = @_;
 
-	return sprintf(q{SELECT outbox.put_message('%s', 'order', '%s', '%s', $json$%s$json$, '%s', '%s');},
-		$opt{queue} // $self->{queue}, $self->aggregate_of($name), $opt{type} // 'run', $payload, $self->id_of($name),
-		$json->encode($opt{headers} // {}));
+	return sprintf(q{SELECT outbox.put_message('%s', '%s', '%s', '%s', $json$%s$json$, '%s', '%s');},
+		$opt{queue} // $self->{queue}, $opt{aggregate_type} // 'order', $self->aggregate_of($name), $opt{type} // 'run',
+		$payload, $self->id_of($name), $json->encode($opt{headers} // {}));
 }
 
 # The text of a payload with a list of steps for each attempt.
