@@ -16,6 +16,7 @@ my %cannot_pass = (
 	efcore => {
 		'sends several statements' => 'SQL that follows `ROLLBACK` in the same command',
 		'has the isolation of its role' => 'READ COMMITTED' });
+$cannot_pass{efcore_prepared} = $cannot_pass{efcore};
 
 # A library that is newer than 1.6.0 refuses an event without a transaction.
 $cannot_pass{$_}{'accepts an event without a transaction'} = 'Python refuses'
