@@ -8,7 +8,13 @@ import { Extractor, ExtractorConfig } from '@microsoft/api-extractor'
 const TRACE = 'OpenTelemetry: trace: { getTracer(name: string): { startSpan(name: string, options: object, ' +
 	'context: unknown): Span; }; setSpan(context: unknown, span: Span): unknown;'
 
-/** The lines of 1.6.0 that have changed, each with its new form. No caller and no implementer may notice. */
+const CHOICE = 'Type extends string | EventChoice'
+const WITHOUT_OTHERWISE = "'otherwise'> {"
+const WITHOUT_HANDLERS = "'otherwise' | 'byAggregateType'> {"
+const OF_DRAIN = 'extends BatchOptions<Type>, Omit<DrainOptions<Tx>,'
+const OF_WORK = 'extends BatchOptions<Type>, Omit<WorkOptions<never>,'
+
+/** The released lines that have changed, each with its new form. No caller and no implementer may notice. */
 const CHANGED: Record<string, string> = {
 	'Adapter: queryAlone(statement: string): Promise<object[]>;':
 		'Adapter: queryAlone(statement: string, session?: Session): Promise<object[]>;',
@@ -18,6 +24,14 @@ const CHANGED: Record<string, string> = {
 	[`${TRACE} };`]: `${TRACE} getSpanContext?(context: unknown): object | undefined; };`,
 	'Worker_2: stop(options?: { abortAfterMs?: number | undefined; }): Promise<void>;':
 		'Worker_2: stop(options?: StopOptions): Promise<void>;',
+	'export interface OutboxOptions {': 'export interface OutboxOptions<Tx = unknown> {',
+	'Outbox: constructor(adapter: Adapter<Tx>, options?: OutboxOptions);':
+		'Outbox: constructor(adapter: Adapter<Tx>, options?: OutboxOptions<Tx>);',
+	'export interface BatchOptions<Type extends string> {': `export interface BatchOptions<${CHOICE}> {`,
+	[`export interface DrainInBatchesOptions<Type extends string, Tx> ${OF_DRAIN} ${WITHOUT_OTHERWISE}`]:
+		`export interface DrainInBatchesOptions<${CHOICE}, Tx> ${OF_DRAIN} ${WITHOUT_HANDLERS}`,
+	[`export interface WorkInBatchesOptions<Type extends string> ${OF_WORK} ${WITHOUT_OTHERWISE}`]:
+		`export interface WorkInBatchesOptions<${CHOICE}> ${OF_WORK} ${WITHOUT_HANDLERS}`,
 }
 
 /** Returns the path of a file that exports all that the package does. */

@@ -41,6 +41,19 @@ describe('PGlite', () => {
 			assert.deepEqual(warnings, [])
 		})
 
+		it(`lists the events of a transaction of the ${name} adapter`, async () => {
+			const outbox = new Outbox(adapter)
+			const notBefore = new Date('2100-01-02T03:04:05.678Z')
+			const ids = { aggregateType: 'listed', aggregateId: name, aggregateVersion: 3, eventType: 'placed' }
+			const event = { ...ids, payload: { snake_case: 1 }, headers: { a: 'b' }, subject: 'outbox.x', notBefore }
+
+			await adapter.transaction('SELECT 1', async tx => {
+				const eventId = await outbox.enqueue(tx, event)
+
+				assert.deepEqual(await outbox.enqueuedEvents(tx), [{ ...event, eventId }])
+			})
+		})
+
 		it(`logs nothing while the ${name} adapter waits behind a long transaction`, async t => {
 			const warnings: string[] = []
 			const outbox = new Outbox(adapter, { onLog: ({ message }) => warnings.push(message) })

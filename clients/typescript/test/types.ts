@@ -3,7 +3,7 @@
 import type { NodePgDatabase } from 'drizzle-orm/node-postgres'
 import type { Kysely, Transaction } from 'kysely'
 import type { Pool, PoolClient } from 'pg'
-import { Outbox, type Adapter } from 'pg-outbox-client'
+import { Outbox, withSchema, type Adapter, type Handlers, type Message, type OutboxOptions } from 'pg-outbox-client'
 import { drizzleAdapter } from 'pg-outbox-client/drizzle'
 import { kyselyAdapter } from 'pg-outbox-client/kysely'
 import { pgAdapter } from 'pg-outbox-client/pg'
@@ -12,6 +12,8 @@ import { prismaAdapter } from 'pg-outbox-client/prisma'
 import { typeormAdapter } from 'pg-outbox-client/typeorm'
 import type { Sql, TransactionSql } from 'postgres'
 import type { DataSource, EntityManager } from 'typeorm'
+import * as v from 'valibot'
+import { z } from 'zod'
 import type { PrismaClient } from '../build/prisma/client.ts'
 import type { effects } from './clients.ts'
 
@@ -65,6 +67,56 @@ async function batches(outbox: Outbox<Events, PoolClient>) {
 	}, { eventTypes: ['placed', 'cancelled'] })
 	// @ts-expect-error The map lacks this type.
 	outbox.workInBatches('billing', () => {}, { eventTypes: ['paid'] })
+}
+
+function schemas(outbox: Outbox<Events, PoolClient>, ofParcels: Handlers<{ cancelled: { fee: number } }, PoolClient>) {
+	const dated = z.object({ at: z.string().transform(text => new Date(text)) })
+	const fee = v.objectAsync({ fee: v.number() })
+
+	outbox.work('billing', {
+		placed: withSchema(dated, (event, tx) => {
+			typeOf(event.payload).is<{ at: Date }>(true)
+			typeOf(event.eventType).is<'placed'>(true)
+			typeOf(tx).is<PoolClient>(true)
+		}),
+	}, {
+		byAggregateType: {
+			parcel: ofParcels,
+			letter: {
+				placed: event => typeOf(event.payload).is<unknown>(true),
+				paid(event: Message<{ amount: number }>) {},
+				cancelled: withSchema(fee, (event, tx) => {
+					typeOf(event.payload).is<{ fee: number }>(true)
+					typeOf(tx).is<PoolClient>(true)
+				}),
+			},
+		},
+	})
+	outbox.workInBatches('billing', (events, tx) => {
+		typeOf(tx).is<PoolClient>(true)
+		for (const event of events) {
+			if (event.eventType === 'placed') typeOf(event.payload).is<{ total: number }>(true)
+			else if (event.aggregateType === 'parcel') typeOf(event.payload).is<{ fee: number }>(true)
+			else typeOf(event.payload).is<{ reason: string }>(true)
+		}
+	}, {
+		eventTypes: [
+			'placed',
+			{ eventType: 'cancelled', aggregateType: 'order' },
+			{ eventType: 'cancelled', aggregateType: 'parcel', schema: fee },
+		],
+	})
+	// @ts-expect-error The map lacks this type.
+	outbox.workInBatches('billing', () => {}, { eventTypes: [{ eventType: 'paid' }] })
+}
+
+async function hooksAndTests(pool: Pool, tx: PoolClient, options: OutboxOptions) {
+	const outbox = new Outbox(pgAdapter(pool), { hooks: [(events, tx) => typeOf(tx).is<PoolClient>(true)] })
+
+	typeOf(new Outbox(pgAdapter(pool), options)).is<Outbox<Record<string, unknown>, PoolClient>>(true)
+	for (const event of await outbox.withEvents<Events>().enqueuedEvents(tx)) {
+		if (event.eventType === 'placed') typeOf(event.payload).is<{ total: number }>(true)
+	}
 }
 
 function transactions(sql: Sql, kysely: Kysely<Events>, typeorm: DataSource) {

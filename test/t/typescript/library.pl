@@ -1,6 +1,6 @@
 # The TypeScript library: its package builds, passes tsc and ESLint, and passes the tests in clients/typescript/test
 # on real servers. A new project installs the packed file, and runs the first program of docs/typescript.md.
-# The page's code for NestJS and PGlite runs in test/nestjs. So do the programs of that page in release 1.7.0.
+# The page's other code runs in test/nestjs. So do the programs of that page in release 1.7.0.
 # Its API is compared with those of its first and its last release.
 # test/t/libraries/typescript.pl tests what all libraries promise.
 
@@ -80,6 +80,11 @@ foreach my $name (qw(extension kit))
 		CREATE TABLE effects (
 			n bigserial PRIMARY KEY, name text, queue text, aggregate text, event uuid, attempt integer);
 		GRANT ALL ON effects, effects_n_seq TO app;
+		CREATE FUNCTION deadlock() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE deadlock_detected; END';
+		CREATE TRIGGER at_once AFTER INSERT ON effects
+			FOR EACH ROW WHEN (new.name = 'deadlock') EXECUTE FUNCTION deadlock();
+		CREATE CONSTRAINT TRIGGER at_commit AFTER INSERT ON effects INITIALLY DEFERRED
+			FOR EACH ROW WHEN (new.name = 'deadlock at the commit') EXECUTE FUNCTION deadlock();
 		CREATE ROLE app_serializable LOGIN IN ROLE app;
 		ALTER ROLE app_serializable SET default_transaction_isolation = 'serializable';
 		CREATE DATABASE bare;
@@ -110,11 +115,11 @@ run_in($library, 'the tests compile to JavaScript',
 	$tsc, qw(--project test --noCheck --noEmit false --rewriteRelativeImportExtensions --outDir compiled));
 run_in($library, "test/$_.test.ts passes",
 	qw(timeout 400), $oldest_node, '--test-reporter=spec', "compiled/test/$_.test.js")
-  foreach qw(clients worker);
+  foreach qw(clients worker handlers);
 SKIP:
 {
 	skip 'the node in PATH is not version 20', 1 if !$has_oldest_node;
-	like(page_text('docs/typescript.md'), qr/needs Node\.js 20\b/, 'these two ran on the Node.js that the page names');
+	like(page_text('docs/typescript.md'), qr/needs Node\.js 20\b/, 'these three ran on the Node.js that the page names');
 }
 
 my @adapters = map { m{(\w+)\.ts$} } glob("$library/src/adapters/*.ts");
@@ -172,7 +177,7 @@ is("@imports", '', 'the declarations need only the client that is used');
 
 mkdir("$project/node_modules/\@types") or die "mkdir: $!";
 symlink("$library/node_modules/$_", "$project/node_modules/$_") or die "symlink: $!"
-  foreach qw(pg @types/pg @types/node @opentelemetry);
+  foreach qw(pg @types/pg @types/node @opentelemetry zod);
 
 # Programs that were copied from the page of 1.7.0 keep working.
 my %blocks_of = (
@@ -229,9 +234,10 @@ import pg from 'pg'
 import { Outbox } from 'pg-outbox-client'
 import { pgAdapter } from 'pg-outbox-client/pg'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { z } from 'zod'
 
 const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL, allowExitOnIdle: true })
-const pino = { error: console.error, warn: console.error }
+const pino = { error: console.error, warn: console.error, info() {} }
 $telemetry->{text}
 const worker = $batches->{text}
 const event = { aggregateType: 'order', aggregateId: '$page', eventType: 'placed', payload: { total: 1 } }
@@ -261,9 +267,26 @@ foreach my $page (keys %blocks_of)
 	}
 }
 unlink("$nest/main.ts") or die "unlink: $!";
+
+sub block_with
+{
+	my ($text) = @_;
+	my ($block) = grep { $_->{language} eq 'ts' && index($_->{text}, $text) >= 0 } @{ $blocks_of{today} };
+
+	return $block->{text};
+}
+append_to_file("$nest/cls-hook.ts", block_with('setTxInstance'));
+append_to_file("$nest/typeorm-hook.ts", block_with('setEntityManagerByDataSourceName'));
+append_to_file("$nest/handlers.ts", join("\n", slurp_file("$nest/handlers-head.ts"),
+	(map { block_with($_) } qw(app.tenant byAggregateType createServer)), 'export { outbox, worker, probes }'));
+
+# These packages are large, or only a part of the page needs them. The library's tests have them already.
+symlink("$library/node_modules/$_", "$nest/node_modules/$_") or die "symlink: $!"
+  foreach qw(@prisma @types/pg drizzle-orm zod);
+system_or_bail('cp', '-R', "$library/build/prisma", $nest);
 system_or_bail('cp', '-R', $installed, "$nest/node_modules");
 system_or_bail('cp', kit_file(), "$nest/outbox-source.sql");
-run_in($nest, "the page's provider for NestJS and its test compile", $tsc);
+run_in($nest, "the page's providers, hooks, handlers and test compile", $tsc);
 my @testing = map { start_in($nest, "$_: the test passes on PGlite", qw(timeout 400 node), "$_/billing.test.js") }
   sort keys %blocks_of;
 
@@ -295,6 +318,21 @@ foreach my $run ([qw(today extension)], [qw(today kit)], [qw(released extension)
 	is(slurp_file($log), "stopping\n", '... without a complaint');
 }
 $_->() foreach @testing;
+
+{
+	local $ENV{DATABASE_URL} = url_of($node{extension}->port, 'shop');
+
+	$node{extension}->safe_psql('shop', q{
+		SELECT outbox.subscribe_queue('OUTBOX', name, role => 'app', subject => 'none.>')
+		FROM unnest('{billing, ambient}'::text[]) name;
+		CREATE TABLE invoices (order_id text, total numeric, tenant text DEFAULT current_setting('app.tenant'));
+		GRANT SELECT, INSERT ON invoices TO app;
+		SELECT outbox.grant_reader('app')});
+	run_in($nest, "the page's handlers, hook and probes do what it says", qw(timeout 400 node handlers.test.js));
+	run_in($nest, "with the page's hook, a service of $_ writes in the handler's transaction",
+		qw(timeout 400 node ambient.test.js), $_)
+	  foreach qw(cls-typeorm cls-prisma cls-drizzle typeorm-transactional);
+}
 
 $linting->();
 done_testing();

@@ -19,6 +19,8 @@ interface EventFields {
 	notBefore?: Date | undefined
 	/** An event with a higher priority goes before those of other aggregates. */
 	priority?: number | undefined
+	/** The payload's media type. The default is `application/json`. */
+	contentType?: string | undefined
 	/** The absolute URI of the payload's schema. */
 	dataschema?: string | undefined
 	/** With `return`, an `eventId` that exists adds no event and is no error. */
@@ -28,6 +30,21 @@ interface EventFields {
 /** An event to enqueue. Its `eventType` decides the type of its `payload`, which `JSON.stringify()` writes. */
 export type NewEvent<Events> = {
 	[Type in keyof Events & string]: EventFields & { eventType: Type; payload: Events[Type] }
+}[keyof Events & string]
+
+interface EnqueuedFields {
+	eventId: string
+	aggregateType: string
+	aggregateId: string
+	aggregateVersion: number | null
+	headers: Record<string, string>
+	subject: string
+	notBefore: Date | null
+}
+
+/** An event as a test lists it. If SQL has enqueued it as text or bytes, its payload is null. */
+export type EnqueuedEvent<Events> = {
+	[Type in keyof Events & string]: EnqueuedFields & { eventType: Type; payload: Events[Type] }
 }[keyof Events & string]
 
 interface MessageFields {
@@ -48,7 +65,7 @@ export interface Message<Payload = unknown, Type extends string = string> extend
 	eventType: Type
 	aggregateType: string
 	aggregateId: string
-	/** The result of `JSON.parse()`. Nothing checks at run time that it has this type. */
+	/** The result of `JSON.parse()`. Only a schema checks at run time that it has this type. */
 	payload: Payload
 }
 
@@ -69,6 +86,16 @@ export interface OtherMessage extends MessageFields {
  * `signal` aborts if the transaction is lost or times out while the handler runs, and when a stop has run out of time.
  */
 export type Handler<Received, Tx> = (message: Received, tx: Tx, signal: AbortSignal) => unknown
+
+/**
+ * Runs around each handler, inside its transaction. It gets the handler's one message, or those of its batch, before a
+ * schema has checked them. It must await `next()` once, and must not swallow its error, or the attempt fails.
+ */
+export type Hook<Tx> = (
+	messages: readonly [OtherMessage, ...OtherMessage[]],
+	tx: Tx,
+	next: () => Promise<void>,
+) => unknown
 
 /** A handler for each event type that the queue gets. */
 export type Handlers<Events, Tx> = {

@@ -1,15 +1,15 @@
 // What becomes of the messages that were received for one handler. A single message is a batch of one.
 import type { OtherMessage } from '../core/message.js'
 import { readAgain, type GivenBack } from '../core/sql.js'
-import { failure, isRetryAfter, steeringOf } from '../core/steering.js'
+import { asksToWait, failure, isSnooze, steeringOf } from '../core/steering.js'
 
 export function untried(messages: OtherMessage[], retryAfterMs?: number): GivenBack[] {
 	return messages.map(message => ({ message, error: null, retryAfterMs }))
 }
 
-/** An interrupted part is not halved, because each half could hang again. RetryAfter asks the whole batch to wait. */
+/** An interrupted part is not halved, because each half could hang again. A wait applies to the whole batch. */
 export function isHalvedAfter(error: unknown, part: OtherMessage[], wasInterrupted: boolean): boolean {
-	return part.length > 1 && !wasInterrupted && !isRetryAfter(error)
+	return part.length > 1 && !wasInterrupted && !asksToWait(error)
 }
 
 function aggregateOf({ aggregateType, aggregateId }: OtherMessage): string {
@@ -59,7 +59,8 @@ export class Batch {
 
 		this.firstFailure ??= { error }
 		if (isHalvedAfter(error, part, wasInterrupted)) return this.halve(part)
-		const others = isRetryAfter(error) ? this.parts.splice(0).flat() : this.removeSuccessorsOf(part)
+		if (isSnooze(error)) return [...part, ...this.parts.splice(0).flat()].map(message => failure(message, error))
+		const others = asksToWait(error) ? this.parts.splice(0).flat() : this.removeSuccessorsOf(part)
 		return [...part.map(message => failure(message, error)), ...untried(others, steeringOf(error)?.retryAfterMs)]
 	}
 

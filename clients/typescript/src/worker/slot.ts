@@ -1,14 +1,16 @@
 // Runs one handler at a time, and decides what goes back to the queue after each attempt.
-import { ALREADY_TAKEN, codeOf, SERIALIZATION_FAILURE } from '../core/errors.js'
+import { ALREADY_TAKEN, codeOf, isDeadlock, SERIALIZATION_FAILURE } from '../core/errors.js'
 import type { OtherMessage } from '../core/message.js'
-import { steeringOf } from '../core/steering.js'
+import { asksToWait, isSnooze, steeringOf } from '../core/steering.js'
 import { Attempt, type AttemptSetup } from '../executor/attempt.js'
 import { Batch } from '../executor/batch.js'
+import type { BatchPause } from './batch-pause.js'
 import type { GiveBacks } from './give-backs.js'
 
 /** What the slots of a worker share. */
 export interface SlotSetup<Tx> extends AttemptSetup<Tx> {
 	giveBacks: GiveBacks<Tx>
+	batchPause: BatchPause
 	leaseMs: number
 	isStopping(): boolean
 	onCommitted(): void
@@ -76,12 +78,19 @@ export class Slot<Tx> {
 	}
 
 	private handlerFailed(batch: Batch, attempt: Attempt<Tx>, error: unknown): void {
-		const { giveBacks, log } = this.setup
+		const { giveBacks, batchPause, log } = this.setup
+
+		if (attempt.messages.length > 1 && isDeadlock(error)) {
+			batchPause.noteDeadlock()
+			log.batchDeadlocked(attempt.messages, error)
+			// No message is guilty, and each half could deadlock again.
+			if (!asksToWait(error)) return giveBacks.add(batch.abandon())
+		}
 		const isExcused = attempt.wasAskedToStop && !steeringOf(error)
 		const given = isExcused ? batch.abandon() : batch.failed(error, attempt.wasInterrupted)
 
 		// Nothing is given back for a batch that is halved. Its guilty message will fail again, alone.
-		if (given.length > 0) attempt.messages.forEach(message => log.handlerFailed(message, error))
+		if (given.length > 0 && !isSnooze(error)) attempt.messages.forEach(message => log.handlerFailed(message, error))
 		giveBacks.add(given)
 	}
 }

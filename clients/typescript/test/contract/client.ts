@@ -20,6 +20,10 @@ export interface Setup {
 	batchSize?: number
 	lenient?: boolean
 	traceDriver?: boolean
+	hooks?: boolean
+	parcels?: boolean
+	probes?: boolean
+	listEvents?: boolean
 	gates: string
 }
 

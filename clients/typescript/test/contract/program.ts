@@ -31,7 +31,8 @@ if (setup.traceDriver) await traceDriver()
 const { connect } = (await import(`./${setup.client}.ts`)) as { connect: (setup: Setup) => Client | Promise<Client> }
 const client = await connect(setup)
 const listenWith = typeof setup.listen === 'number' ? await directAdapter(setup.listen) : setup.listen
-const outbox = new library.Outbox(client.adapter, { ...logging, openTelemetry, listenWith })
+const hooks = setup.hooks ? [outerHook, innerHook] : undefined
+const outbox = new library.Outbox(client.adapter, { ...logging, openTelemetry, listenWith, hooks })
 
 async function directAdapter(port: number) {
 	return (await connect({ ...setup, port, pooler: false })).adapter
@@ -45,10 +46,49 @@ async function runList(steps: Step[], context: Context): Promise<void> {
 	for (const step of steps) await runStep(step, context)
 }
 
-function write({ text }: Step, { message, tx }: Context) {
-	const { aggregateId: aggregate, eventId: event, attempt } = message
+function writeEffect(name: string, { aggregateId, eventId, attempt }: library.OtherMessage, tx: unknown) {
+	return client.write(tx, { queue: setup.queue, aggregate: aggregateId!, event: eventId, attempt, name })
+}
 
-	return client.write(tx, { queue: setup.queue, aggregate, event, attempt, name: text })
+function write({ text }: Step, { message, tx }: Context) {
+	return writeEffect(text, message, tx)
+}
+
+function carelessnessOf({ attempt, headers }: library.OtherMessage): string | undefined {
+	return attempt === 1 ? headers.hook : undefined
+}
+
+async function outerHook(...[[message], tx, next]: Parameters<library.Hook<unknown>>): Promise<void> {
+	await writeEffect('(', message, tx)
+	await next()
+	await writeEffect(')', message, tx)
+	if (carelessnessOf(message) === 'fails') throw new Error('the hook fails')
+}
+
+async function innerHook(...[[message], tx, next]: Parameters<library.Hook<unknown>>): Promise<void> {
+	await writeEffect('[', message, tx)
+	if (carelessnessOf(message) === 'skips') return
+	await (carelessnessOf(message) === 'swallows' ? next().catch(() => {}) : next())
+	await writeEffect(']', message, tx)
+}
+
+function derive({ text }: Step, { message, tx }: Context) {
+	return outbox.enqueue(tx, {
+		aggregateType: 'invoice',
+		aggregateId: message.aggregateId,
+		eventType: text,
+		payload: {},
+		eventId: library.deriveId(message, text),
+		onConflict: 'return',
+		notBefore: new Date('2100-01-01T00:00Z'),
+		occurredAt: new Date('2000-01-01T00:00Z'),
+		subject: 'outbox.derived',
+		priority: 5,
+		aggregateVersion: 7,
+		contentType: 'application/x+json',
+		dataschema: 'urn:derived',
+		headers: { a: 'b' },
+	})
 }
 
 function enqueue(tx: unknown, eventType: string, { aggregateId }: Context['message']) {
@@ -98,6 +138,7 @@ const actions: Record<string, (step: Step, context: Context) => unknown> = {
 	write,
 	add: write,
 	repository,
+	derive,
 	sql: ({ text }, { tx }) => client.sql(tx, text),
 	commit: (_, { tx }) => (client.commit ? client.commit(tx) : client.sql(tx, 'COMMIT')),
 	rollback: (_, { tx }) => (client.rollback ? client.rollback(tx) : client.sql(tx, 'ROLLBACK')),
@@ -108,6 +149,7 @@ const actions: Record<string, (step: Step, context: Context) => unknown> = {
 	list: ({ steps }, context) => runList(steps, context),
 	all: ({ steps }, context) => Promise.all(steps.map(step => runStep(step, context))),
 	detach: ({ steps }, context) => void runList(steps, context).catch(() => {}),
+	unless: ({ text, steps }, context) => existsSync(`${setup.gates}/${text}`) || runList(steps, context),
 	async try({ steps }, context) {
 		for (const step of steps) await runStep(step, context).catch(() => {})
 	},
@@ -125,6 +167,7 @@ const actions: Record<string, (step: Step, context: Context) => unknown> = {
 	fail: ({ text }) => Promise.reject(new Error(text.replace('<nul>', '\0').replace('<surrogate>', '\ud83d'))),
 	fail_oddly: () => Promise.reject(oddError()),
 	retry_after: ({ text }) => Promise.reject(new library.RetryAfter(Number(text))),
+	snooze: ({ text }) => Promise.reject(new library.Snooze(Number(text))),
 	park: ({ text }) => Promise.reject(new library.Park(text)),
 	wrap: ({ steps }, context) =>
 		runList(steps, context).catch((cause: unknown) => Promise.reject(new Error('wrapped', { cause }))),
@@ -146,24 +189,83 @@ async function runBatch(messages: Context['message'][], tx: unknown, signal: Abo
 	for (const message of messages) await run(message, tx, signal)
 }
 
+async function runParcel(message: Context['message'], tx: unknown, signal: AbortSignal): Promise<void> {
+	await writeEffect('p', message, tx)
+	await run(message, tx, signal)
+}
+
+/** A batch has one handler, so there a parcel's registration has a schema that adds the step. */
+const parcelSchema: library.StandardSchema<Events['run']> = {
+	'~standard': {
+		validate(payload) {
+			const first = { do: 'write', text: 'p', steps: [] }
+
+			return { value: { attempts: (payload as Events['run']).attempts.map(steps => [first, ...steps]) } }
+		},
+	},
+}
+
 function work(queue: string): library.Worker {
-	const { concurrency, timeoutMs, pollMs, batchSize, lenient } = setup
+	const { concurrency, timeoutMs, pollMs, batchSize, lenient, parcels } = setup
 	const unwrapCloudEvents = lenient ? true : undefined
 	const options = { concurrency, leaseMs: 10_000, timeoutMs, pollIntervalMs: pollMs, unwrapCloudEvents }
 	const typed = outbox.withEvents<Events>()
 
-	if (!batchSize) return typed.work(queue, { run }, { ...options, otherwise: lenient ? () => {} : undefined })
-	return typed.workInBatches(queue, runBatch, {
+	if (batchSize) {
+		const ofParcels = parcels ? [{ eventType: 'run', aggregateType: 'parcel', schema: parcelSchema } as const] : []
+
+		return typed.workInBatches(queue, runBatch, {
+			...options,
+			batchSize,
+			eventTypes: ['run', ...ofParcels],
+			ignoreOtherTypes: lenient,
+		})
+	}
+	return typed.work(queue, { run }, {
 		...options,
-		batchSize,
-		eventTypes: ['run'],
-		ignoreOtherTypes: lenient,
+		byAggregateType: parcels ? { parcel: { run: runParcel } } : undefined,
+		otherwise: lenient ? () => {} : undefined,
 	})
 }
 
-printTelemetry()
-const workers = [setup.queue, setup.secondQueue ?? []].flat().map(work)
+/** Returns a function that prints the worker's state if it has changed. */
+function probeOf(worker: library.Worker): () => void {
+	let last = ''
 
-await once(process, 'SIGTERM')
-await Promise.all(workers.map(worker => worker.stop({ abortAfterMs: 1000, rollBackAfterMs: 2000 })))
+	return () => {
+		const state = { alive: worker.isAlive, ready: worker.isReady }
+
+		if (JSON.stringify(state) !== last) print(state)
+		last = JSON.stringify(state)
+	}
+}
+
+async function handleUntilStopped(): Promise<void> {
+	const workers = [setup.queue, setup.secondQueue ?? []].flat().map(work)
+	const probe = setup.probes ? probeOf(workers[0]!) : undefined
+
+	if (probe) setInterval(probe, 50)
+	await once(process, 'SIGTERM')
+	await Promise.all(workers.map(worker => worker.stop({ abortAfterMs: 1000, rollBackAfterMs: 2000 })))
+	probe?.()
+}
+
+async function listEvents(): Promise<void> {
+	const rollBack = new Error('the test is over')
+
+	await client.adapter.transaction('SELECT 1', async tx => {
+		for (const n of [1, 2]) {
+			const event = { aggregateType: 'order', aggregateId: setup.queue, eventType: `step${n}`, payload: { n } }
+
+			await outbox.enqueue(tx, event)
+		}
+		const events = await outbox.enqueuedEvents(tx)
+
+		print({ enqueued: events.map(({ eventType: type, aggregateId, payload }) => ({ type, aggregateId, payload })) })
+		throw rollBack
+	}).catch((error: Error) => error === rollBack || print({ refused: error.message }))
+}
+
+printTelemetry()
+await (setup.listEvents ? listEvents() : handleUntilStopped())
 process.exit(0)

@@ -26,6 +26,7 @@ export const logging: OutboxOptions = {
 	logger: {
 		error: message => onLog({ level: 'error', message }),
 		warn: message => onLog({ level: 'warn', message }),
+		info: message => print({ info: message }),
 	},
 }
 

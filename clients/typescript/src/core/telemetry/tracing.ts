@@ -1,6 +1,7 @@
 // Carries a W3C trace context from producers to handlers.
 import { describe, typeOf } from '../errors.js'
 import type { OtherMessage } from '../message.js'
+import { isSnooze } from '../steering.js'
 
 type Headers = Record<string, string>
 
@@ -119,6 +120,7 @@ export async function inSpan(api: OpenTelemetry, queue: string, start: SpanStart
 	try {
 		await api.context.with(api.trace.setSpan(parent, span), work)
 	} catch (error) {
+		if (isSnooze(error)) throw error
 		span.setStatus({ code: SPAN_STATUS_ERROR, message: describe(error) })
 		span.setAttribute?.('error.type', typeOf(error))
 		throw error
