@@ -1,5 +1,6 @@
 """A message as the queue returns it, and the event that a handler gets for it."""
 
+import hashlib
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -29,6 +30,13 @@ class Event(Generic[Payload]):
     headers: Mapping[str, str]
     attempt: int
     """It is 1 for the first attempt."""
+
+    def derive_id(self, label: str) -> UUID:
+        """Returns an id that is the same each time this event is handled, for an event that its handler enqueues.
+
+        The label should name the queue and the new event. In SQL, the id is `md5(label || ' ' || event_id)::uuid`.
+        """
+        return UUID(bytes=hashlib.md5(" ".join([label, str(self.id)]).encode(), usedforsecurity=False).digest())
 
 
 class Message(NamedTuple):

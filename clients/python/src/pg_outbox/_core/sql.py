@@ -160,17 +160,21 @@ def receive(queue: str, count: int, *, as_batch: bool) -> Statement:
 
 
 def give_back(queue: str, rows: Sequence[Mapping[str, object]]) -> Statement:
-    """It names park_message() only if a row needs it, because outbox 1.6.0 lacks that function.
+    """It names park_message() and snooze_message() only if a row needs them, because an older outbox lacks them.
 
     The loop receives nothing during this call, and repeats it anyway, so the wait for a lock is short.
     """
     call = "outbox.give_back(queue, id, attempt, error, seconds * interval '1 s')"
     if any(row["park"] for row in rows):
         call = f"CASE WHEN NOT {call} THEN false WHEN park THEN outbox.park_message(queue, id) END"
+    if any(row["snooze"] for row in rows):
+        snooze = "outbox.snooze_message(queue, id, attempt, seconds * interval '1 s')"
+        call = f"CASE WHEN snooze THEN {snooze} ELSE {call} END"
     sql = f"""
         SELECT {call}
         FROM {{}} AS queue,
-            json_to_recordset({{}}::json) AS m (id uuid, attempt integer, error text, seconds float8, park boolean)
+            json_to_recordset({{}}::json)
+                AS m (id uuid, attempt integer, error text, seconds float8, park boolean, snooze boolean)
         {_with_lock_timeout(200)}"""
     return Statement(sql, [queue, json.dumps(rows)])
 

@@ -16,6 +16,7 @@ class GivenBack(NamedTuple):
     seconds: float | None = None
     """It replaces the queue's own wait."""
     park: bool = False
+    snooze: bool = False
 
 
 def _untried(messages: Iterable[Message], seconds: float | None = None) -> list[GivenBack]:
@@ -60,6 +61,9 @@ class Batch:
         others = self._remove_successors_of(part) if seconds is None else self._remove_all()
         text, park = describe(error), isinstance(steering, Park)
         return [GivenBack(message, text, seconds, park) for message in part] + _untried(others, seconds)
+
+    def snoozed(self, seconds: float) -> list[GivenBack]:
+        return [GivenBack(message, None, seconds, snooze=True) for message in self._remove_all()]
 
     def release_late_parts(self) -> list[GivenBack]:
         """Call it before a part is tried. The parts that wait for it would lose an attempt when their lease ends."""

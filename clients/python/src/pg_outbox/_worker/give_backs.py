@@ -14,6 +14,9 @@ _RETRY_AFTER = 0.5
 # The role's statement_timeout can be shorter than the wait for a lock.
 _BLOCKED = (LOCK_NOT_AVAILABLE, QUERY_CANCELED, "40P01")
 _UNTRANSLATABLE = ("22P05", "0A000")
+# Each give-back asks anew, because the database can be updated under a running worker.
+_MAY_PARK = sql.can_call("park_message(text, uuid)")
+_MAY_SNOOZE = sql.can_call("snooze_message(text, uuid, integer, interval)")
 
 
 class GiveBacks:
@@ -62,27 +65,30 @@ class GiveBacks:
 
     async def _call(self, given: list[GivenBack]) -> None:
         to_park = [each.message for each in given if each.park]
-        may_park = bool(to_park) and await self._control.ask(sql.can_call("park_message(text, uuid)"))
+        may_park = bool(to_park) and await self._control.ask(_MAY_PARK)
+        may_snooze = any(each.snooze for each in given) and await self._control.ask(_MAY_SNOOZE)
+        possible = [each._replace(park=each.park and may_park, snooze=each.snooze and may_snooze) for each in given]
         try:
-            await self._control.fetch(self._statement(given, "utf-8", may_park=may_park))
+            await self._control.fetch(self._statement(possible, "utf-8"))
         except Exception as error:
             if sqlstate_of(error) not in _UNTRANSLATABLE:
                 raise
             # The database's encoding lacks a character of an error.
-            await self._control.fetch(self._statement(given, "ascii", may_park=may_park))
+            await self._control.fetch(self._statement(possible, "ascii"))
         if not may_park:
             for message in to_park:
                 self._log.cannot_park(message)
 
-    def _statement(self, given: list[GivenBack], encoding: str, *, may_park: bool) -> sql.Statement:
+    def _statement(self, given: list[GivenBack], encoding: str) -> sql.Statement:
         rows = [
             {
                 "id": message.id,
                 "attempt": message.attempt,
                 "error": error and error.encode(encoding, "replace").decode(),
                 "seconds": seconds,
-                "park": park and may_park,
+                "park": park,
+                "snooze": snooze,
             }
-            for message, error, seconds, park in given
+            for message, error, seconds, park, snooze in given
         ]
         return sql.give_back(self._queue, rows)
