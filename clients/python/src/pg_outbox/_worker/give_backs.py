@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable
 
 from .._core import sql
-from .._core.errors import LOCK_NOT_AVAILABLE, QUERY_CANCELED, sqlstate_of
+from .._core.errors import DEADLOCK_DETECTED, LOCK_NOT_AVAILABLE, QUERY_CANCELED, sqlstate_of
 from .._driver.control import Control
 from .._executor.batch import GivenBack
 from .._executor.log import Log
@@ -12,7 +12,7 @@ from .._executor.log import Log
 # receive() leaves a lapsed lease alone for a second, so the next try must come sooner.
 _RETRY_AFTER = 0.5
 # The role's statement_timeout can be shorter than the wait for a lock.
-_BLOCKED = (LOCK_NOT_AVAILABLE, QUERY_CANCELED, "40P01")
+_BLOCKED = (LOCK_NOT_AVAILABLE, QUERY_CANCELED, DEADLOCK_DETECTED)
 _UNTRANSLATABLE = ("22P05", "0A000")
 # Each give-back asks anew, because the database can be updated under a running worker.
 _MAY_PARK = sql.can_call("park_message(text, uuid)")
