@@ -5,15 +5,17 @@ from uuid import UUID
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
+from ._adapters.detect import driver_of
 from ._adapters.django import DjangoTransaction
 from ._core import sql
+from ._core.enqueued import EnqueuedEvent, list_enqueued
 from ._core.scope import refuse_event
 from ._core.sql import Id, MessageOptions, Options
 from ._core.steps import finish
 from ._driver.transaction import Transaction
 from ._executor.queue import BaseQueue
 
-__all__ = ["Queue", "enqueue"]
+__all__ = ["Queue", "enqueue", "enqueued_events"]
 
 # The management command runs these.
 _queues: list["Queue"] = []
@@ -37,6 +39,13 @@ def enqueue(
     with connections[using].cursor() as cursor:
         cursor.execute(statement.with_placeholders("%s"), statement.values)
         return UUID(cursor.fetchone()[0])
+
+
+def enqueued_events(*, using: str = DEFAULT_DB_ALIAS) -> list[EnqueuedEvent]:
+    """For a test: returns the events since the start of the test's transaction, in order. It needs grant_reader()."""
+    # This call also opens the connection.
+    is_in_transaction = not transaction.get_autocommit(using)
+    return finish(list_enqueued(driver_of(connections[using].connection).fetch, is_in_transaction=is_in_transaction))
 
 
 class Queue(BaseQueue):

@@ -8,6 +8,7 @@ from psycopg import AsyncConnection, Connection
 
 from ._adapters.psycopg import AsyncPsycopg, Psycopg
 from ._core import sql
+from ._core.enqueued import EnqueuedEvent, list_enqueued
 from ._core.scope import refuse_event
 from ._core.sql import Id, MessageOptions, Options
 from ._core.steps import finish
@@ -16,7 +17,7 @@ from ._driver.seal import SealedConnection, unwrap
 from ._driver.transaction import DriverTransaction, Transaction
 from ._executor.queue import BaseQueue
 
-__all__ = ["AsyncQueue", "Queue", "aenqueue", "enqueue"]
+__all__ = ["AsyncQueue", "Queue", "aenqueue", "aenqueued_events", "enqueue", "enqueued_events"]
 
 _ROLLBACK = "a handler cannot roll back and go on: raise an exception, or use connection.transaction()"
 
@@ -51,6 +52,18 @@ async def _enqueue(driver: Driver, statement: sql.Statement) -> UUID:
     if driver.connection.autocommit and not driver.is_in_transaction():
         refuse_event("call it inside connection.transaction()")
     return UUID((await driver.fetch(statement))[0][0])
+
+
+def enqueued_events(connection: Connection[Any]) -> list[EnqueuedEvent]:
+    """For a test: returns the events since the start of the connection's transaction, in order. It needs grant_reader()."""
+    driver = Psycopg(unwrap(connection, Connection))
+    return finish(list_enqueued(driver.fetch, is_in_transaction=driver.is_in_transaction()))
+
+
+async def aenqueued_events(connection: AsyncConnection[Any]) -> list[EnqueuedEvent]:
+    """For a test: returns the events since the start of the connection's transaction, in order. It needs grant_reader()."""
+    driver = AsyncPsycopg(unwrap(connection, AsyncConnection))
+    return await list_enqueued(driver.fetch, is_in_transaction=driver.is_in_transaction())
 
 
 class _SealedConnection(SealedConnection):
