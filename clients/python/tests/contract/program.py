@@ -9,31 +9,36 @@ import sys
 from typing import Any
 from urllib.parse import quote
 
+import hooks
 import signals
-from steps import Script, run_async, run_blocking
+from steps import Script, Step, finish, run_async, run_blocking
 
 from pg_outbox import Event, Worker
 
 
-def register(queue: Any, client: Any, options: dict[str, Any]) -> None:
+def register(queue: Any, client: Any, options: dict[str, Any], first: list[Step], **choice: str) -> None:
+    """The handler runs the steps `first` before those of each message."""
+
     def blocking(event: Event[Script], *handle: Any) -> None:
-        run_blocking(client(*handle), [event], options["gates"])
+        run_blocking(client(*handle), [event], options["gates"], first)
 
     def blocking_batch(events: list[Event[Script]], *handle: Any) -> None:
         signals.emit(batch=[str(event.id) for event in events])
-        run_blocking(client(*handle), events, options["gates"])
+        run_blocking(client(*handle), events, options["gates"], first)
 
     async def concurrent(event: Event[Script], handle: Any) -> None:
-        await run_async(client(handle), [event], options["gates"])
+        await run_async(client(handle), [event], options["gates"], first)
 
     async def concurrent_batch(events: list[Event[Script]], handle: Any) -> None:
         signals.emit(batch=[str(event.id) for event in events])
-        await run_async(client(handle), events, options["gates"])
+        await run_async(client(handle), events, options["gates"], first)
 
     if "batchSize" in options:
-        queue.on_batch("run", size=options["batchSize"])(concurrent_batch if client.is_async else blocking_batch)
+        queue.on_batch("run", size=options["batchSize"], **choice)(
+            concurrent_batch if client.is_async else blocking_batch
+        )
     else:
-        queue.on("run")(concurrent if client.is_async else blocking)
+        queue.on("run", **choice)(concurrent if client.is_async else blocking)
 
 
 def url_of(options: dict[str, Any], port: int) -> str:
@@ -41,17 +46,26 @@ def url_of(options: dict[str, Any], port: int) -> str:
     return "postgresql://{user}:{password}@{host}:{port}/{database}".format_map(options | changed)
 
 
-def workers_of(options: dict[str, Any]) -> list[Worker]:
+def client_of(options: dict[str, Any]) -> Any:
     family, _, variant = options["client"].partition("_")
     module = importlib.import_module(f"with_{family}")
     client = module.AsyncClient if variant == "async" or family == "asyncpg" else module.Client
     client.set_up(options | {"url": url_of(options, options["port"])})
+    return client
+
+
+def workers_of(options: dict[str, Any]) -> list[Worker]:
+    client = client_of(options)
     return [worker_of(options[key], client, options) for key in ("queue", "secondQueue") if key in options]
 
 
 def worker_of(name: str, client: Any, options: dict[str, Any]) -> Worker:
     queue = client.create_queue(name, options.get("lenient", False))
-    register(queue, client, options)
+    register(queue, client, options, [])
+    if options.get("parcels"):
+        register(queue, client, options, [Step("write", "p")], aggregate_type="parcel")
+    if options.get("hooks"):
+        hooks.register(queue, client)
     listen = options.get("listen", True)
     return Worker(
         queue,
@@ -63,7 +77,34 @@ def worker_of(name: str, client: Any, options: dict[str, Any]) -> Worker:
     )
 
 
-async def serve(workers: list[Worker]) -> None:
+class Probes:
+    def __init__(self, worker: Worker) -> None:
+        self.worker, self.last = worker, None
+
+    def ask(self) -> None:
+        answer = {"alive": self.worker.is_alive, "ready": self.worker.is_ready}
+        if answer != self.last:
+            self.last = answer
+            signals.emit(**answer)
+
+    def keep_asking(self) -> None:
+        self.ask()
+        asyncio.get_running_loop().call_later(0.05, self.keep_asking)
+
+
+async def list_events(client: Any, aggregate_id: str) -> None:
+    async with client.rolled_back() as test:
+        for number in 1, 2:
+            await test.enqueue("test", aggregate_id, f"step{number}", {"n": number})
+        try:
+            events = await test.enqueued_events()
+        except RuntimeError as error:
+            signals.emit(refused=str(error))
+            return
+    signals.emit(enqueued=[{"type": e.type, "aggregateId": e.aggregate_id, "payload": e.payload} for e in events])
+
+
+async def serve(workers: list[Worker], probes: Probes | None) -> None:
     stop = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
 
@@ -71,7 +112,11 @@ async def serve(workers: list[Worker]) -> None:
         async with worker:
             await stop.wait()
 
+    if probes:
+        probes.keep_asking()
     await asyncio.gather(*map(work, workers))
+    if probes:
+        probes.ask()
     # An orderly exit would wait for the handlers that hang.
     os._exit(0)
 
@@ -80,4 +125,9 @@ given = json.loads(sys.argv[1])
 signals.install()
 if given.get("traceDriver"):
     signals.trace_psycopg()
-asyncio.run(serve(workers_of(given)))
+if given.get("listEvents"):
+    chosen = client_of(given)
+    (asyncio.run if chosen.is_async else finish)(list_events(chosen, given["queue"]))
+else:
+    all_workers = workers_of(given)
+    asyncio.run(serve(all_workers, Probes(all_workers[0]) if given.get("probes") else None))

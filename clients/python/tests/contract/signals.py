@@ -27,6 +27,9 @@ def emit(**line: object) -> None:
 
 class Log(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
+        if record.levelno < logging.WARNING:
+            emit(info=record.getMessage())
+            return
         fields = {name: vars(record)[field] for field, name in FIELDS.items() if field in vars(record)}
         if record.exc_info:
             with suppress(SystemExit):
@@ -68,7 +71,8 @@ class Meters(metrics.MeterProvider):
 
 
 def install() -> None:
-    logging.getLogger("pg_outbox").addHandler(Log(logging.WARNING))
+    logging.getLogger("pg_outbox").addHandler(Log())
+    logging.getLogger("pg_outbox").setLevel(logging.INFO)
     provider = TracerProvider()
     provider.add_span_processor(Spans())
     trace.set_tracer_provider(provider)

@@ -11,14 +11,27 @@ from concurrent import futures
 from contextlib import suppress
 from contextvars import copy_context
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 from signals import emit
 
+import pg_outbox
 from pg_outbox import Event, Park, RetryAfter, cancelled
 
 INSERT = "INSERT INTO effects (queue, aggregate, event, attempt, name) VALUES ({})"
+OPTIONS_OF_DERIVED = {
+    "on_conflict": "return",
+    "not_before": datetime(2100, 1, 1, tzinfo=UTC),
+    "occurred_at": datetime(2000, 1, 1, tzinfo=UTC),
+    "subject": "outbox.derived",
+    "priority": 5,
+    "aggregate_version": 7,
+    "content_type": "application/x+json",
+    "dataschema": "urn:derived",
+    "headers": {"a": "b"},
+}
 
 
 @dataclass
@@ -38,11 +51,13 @@ class Unreadable(Exception):
         raise SystemExit("this error has no text")
 
 
-def finish(steps: Coroutine[Any, Any, None]) -> None:
+def finish(steps: Coroutine[Any, Any, Any]) -> Any:
     """Runs a coroutine that never suspends."""
-    with suppress(StopIteration):
+    try:
         steps.send(None)
-        raise RuntimeError("a blocking client has suspended")
+    except StopIteration as end:
+        return end.value
+    raise RuntimeError("a blocking client has suspended")
 
 
 class Threads:
@@ -115,7 +130,10 @@ class Run:
                 await self.client.repository(lambda: self.all_of(step.steps))
             case "enqueue" | "enqueue_outside":
                 await getattr(self.client, step.do)("invoice", self.event.aggregate_id, step.text, {})
-            case "try" | "list" | "all" | "detach" | "wait" | "hang" | "await_cancel":
+            case "derive":
+                options = OPTIONS_OF_DERIVED | {"event_id": self.event.derive_id(step.text)}
+                await self.client.enqueue("invoice", self.event.aggregate_id, step.text, {}, **options)
+            case "try" | "list" | "all" | "detach" | "unless" | "wait" | "hang" | "await_cancel":
                 await self.flow(step)
             case "wrap" | "group":
                 await self.wrapped(step)
@@ -146,6 +164,9 @@ class Run:
                 await self.branches.gather([self.branches.start(self.one(each)) for each in step.steps])
             case "detach":
                 self.branches.start(self.one(Step("try", steps=[Step("list", steps=step.steps)])))
+            case "unless":
+                if not (self.gates / step.text).exists():
+                    await self.all_of(step.steps)
             case "wait":
                 while not (self.gates / step.text).exists():
                     await self.branches.sleep(0.05)
@@ -165,12 +186,15 @@ class Run:
             raise RuntimeError("wrapped") from error
 
     def row(self, name: str) -> dict[str, Any]:
-        event = self.event
-        where = {"queue": self.client.queue_name, "aggregate": event.aggregate_id}
-        return where | {"event": event.id, "attempt": event.attempt, "name": name}
+        return row_of(self.client, self.event, name)
 
     def note(self, text: str) -> None:
         emit(note=text, event=str(self.event.id), attempt=self.event.attempt)
+
+
+def row_of(client: Any, event: Event[Any], name: str) -> dict[str, Any]:
+    where = {"queue": client.queue_name, "aggregate": event.aggregate_id}
+    return where | {"event": event.id, "attempt": event.attempt, "name": name}
 
 
 def error_of(step: Step) -> Exception:
@@ -181,25 +205,31 @@ def error_of(step: Step) -> Exception:
             return Unreadable()
         case "retry_after":
             return RetryAfter(int(step.text) / 1000)
+        case "snooze":
+            # The released libraries lack this name.
+            return pg_outbox.Snooze(int(step.text) / 1000)
         case "park":
             return Park(step.text)
     return ValueError(f"unknown step {step.do}")
 
 
-async def _run(client: Any, branches: Threads | Tasks, events: list[Event[Script]], gates: str) -> None:
+async def _run(
+    client: Any, branches: Threads | Tasks, events: list[Event[Script]], gates: str, first: list[Step]
+) -> None:
     for event in events:
         attempts = event.payload.attempts
-        await Run(client, branches, event, Path(gates)).all_of(attempts[min(event.attempt, len(attempts)) - 1])
+        steps = attempts[min(event.attempt, len(attempts)) - 1]
+        await Run(client, branches, event, Path(gates)).all_of(first + steps)
 
 
-def run_blocking(client: Any, events: list[Event[Script]], gates: str) -> None:
-    finish(_run(client, Threads(), events, gates))
+def run_blocking(client: Any, events: list[Event[Script]], gates: str, first: list[Step]) -> None:
+    finish(_run(client, Threads(), events, gates, first))
 
 
-async def run_async(client: Any, events: list[Event[Script]], gates: str) -> None:
+async def run_async(client: Any, events: list[Event[Script]], gates: str, first: list[Step]) -> None:
     """The steps have a task of their own, so that only await_cancel learns of a cancellation."""
     tasks = Tasks()
-    task = tasks.start(_run(client, tasks, events, gates))
+    task = tasks.start(_run(client, tasks, events, gates, first))
     while not task.done():
         try:
             await asyncio.wait([task])

@@ -1,8 +1,10 @@
+from contextlib import asynccontextmanager
 from functools import partial
 
 import asyncpg
 from steps import INSERT
 
+import pg_outbox.asyncpg
 from pg_outbox.asyncpg import AsyncQueue, aenqueue
 
 
@@ -18,6 +20,16 @@ class AsyncClient:
     @classmethod
     def create_queue(cls, name, ignore_unknown):
         return AsyncQueue(name, cls.connect, ignore_unknown=ignore_unknown)
+
+    @classmethod
+    @asynccontextmanager
+    async def rolled_back(cls):
+        connection = await cls.connect()
+        await connection.transaction().start()
+        try:
+            yield cls(connection)
+        finally:
+            await connection.close()
 
     def __init__(self, connection):
         self.connection = connection
@@ -43,8 +55,11 @@ class AsyncClient:
         async with self.connection.transaction():
             await work()
 
-    async def enqueue(self, *event):
-        await aenqueue(self.connection, *event)
+    async def enqueue(self, *event, **options):
+        await aenqueue(self.connection, *event, **options)
+
+    async def enqueued_events(self):
+        return await pg_outbox.asyncpg.aenqueued_events(self.connection)
 
     async def enqueue_outside(self, *event):
         connection = await self.connect()

@@ -1,4 +1,5 @@
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
 from functools import cache
 
 import django
@@ -6,6 +7,7 @@ from django.conf import settings
 from django.db import close_old_connections, connections, models, transaction
 from steps import INSERT
 
+import pg_outbox.django
 from pg_outbox.django import Queue, enqueue
 
 
@@ -46,8 +48,15 @@ class Client:
     def create_queue(cls, name, ignore_unknown):
         return Queue(name, ignore_unknown=ignore_unknown)
 
-    def __init__(self):
-        self.connection = connections["default"]
+    @classmethod
+    @asynccontextmanager
+    async def rolled_back(cls):
+        with transaction.atomic():
+            yield cls()
+            transaction.set_rollback(True)
+
+    def __init__(self, connection=None):
+        self.connection = connection or connections["default"]
 
     async def write(self, row):
         if connections["default"] is self.connection:
@@ -76,8 +85,11 @@ class Client:
         with transaction.atomic():
             await work()
 
-    async def enqueue(self, *event):
-        enqueue(*event)
+    async def enqueue(self, *event, **options):
+        enqueue(*event, **options)
+
+    async def enqueued_events(self):
+        return pg_outbox.django.enqueued_events()
 
     async def enqueue_outside(self, *event):
         with ThreadPoolExecutor() as executor:

@@ -1,8 +1,10 @@
+from contextlib import asynccontextmanager
 from functools import partial
 
 import psycopg
 from steps import INSERT
 
+import pg_outbox.psycopg
 from pg_outbox.psycopg import AsyncQueue, Queue, aenqueue, enqueue
 
 WRITE = INSERT.format("%s, %s, %s, %s, %s")
@@ -24,6 +26,12 @@ class Client:
     @classmethod
     def create_queue(cls, name, ignore_unknown):
         return Queue(name, cls.connect, ignore_unknown=ignore_unknown)
+
+    @classmethod
+    @asynccontextmanager
+    async def rolled_back(cls):
+        with cls.connect() as connection, connection.transaction(force_rollback=True):
+            yield cls(connection)
 
     def __init__(self, connection):
         self.connection, self.cursor = connection, connection.cursor()
@@ -50,8 +58,11 @@ class Client:
         with self.connection.transaction():
             await work()
 
-    async def enqueue(self, *event):
-        enqueue(self.connection, *event)
+    async def enqueue(self, *event, **options):
+        enqueue(self.connection, *event, **options)
+
+    async def enqueued_events(self):
+        return pg_outbox.psycopg.enqueued_events(self.connection)
 
     async def enqueue_outside(self, *event):
         with self.connect(autocommit=True) as connection:
@@ -68,6 +79,12 @@ class AsyncClient:
     @classmethod
     def create_queue(cls, name, ignore_unknown):
         return AsyncQueue(name, cls.connect, ignore_unknown=ignore_unknown)
+
+    @classmethod
+    @asynccontextmanager
+    async def rolled_back(cls):
+        async with await cls.connect() as connection, connection.transaction(force_rollback=True):
+            yield cls(connection)
 
     def __init__(self, connection):
         self.connection = connection
@@ -95,8 +112,11 @@ class AsyncClient:
         async with self.connection.transaction():
             await work()
 
-    async def enqueue(self, *event):
-        await aenqueue(self.connection, *event)
+    async def enqueue(self, *event, **options):
+        await aenqueue(self.connection, *event, **options)
+
+    async def enqueued_events(self):
+        return await pg_outbox.psycopg.aenqueued_events(self.connection)
 
     async def enqueue_outside(self, *event):
         async with await self.connect(autocommit=True) as connection:

@@ -1,11 +1,13 @@
 """The blocking client is on psycopg2, and the other on asyncpg."""
 
+from contextlib import asynccontextmanager
 from uuid import UUID
 
 from sqlalchemy import create_engine, insert
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
 
+import pg_outbox.sqlalchemy
 from pg_outbox.sqlalchemy import AsyncQueue, Queue, aenqueue, enqueue
 
 AUTOCOMMIT = {"isolation_level": "AUTOCOMMIT"}
@@ -41,6 +43,13 @@ class Client:
     def create_queue(cls, name, ignore_unknown):
         return Queue(name, sessionmaker(cls.engine), ignore_unknown=ignore_unknown)
 
+    @classmethod
+    @asynccontextmanager
+    async def rolled_back(cls):
+        with sessionmaker(cls.engine)() as session:
+            yield cls(session)
+            session.rollback()
+
     def __init__(self, session):
         self.session = session
 
@@ -69,8 +78,11 @@ class Client:
             await work()
         self.session.commit()
 
-    async def enqueue(self, *event):
-        enqueue(self.session, *event)
+    async def enqueue(self, *event, **options):
+        enqueue(self.session, *event, **options)
+
+    async def enqueued_events(self):
+        return pg_outbox.sqlalchemy.enqueued_events(self.session)
 
     async def enqueue_outside(self, *event):
         with self.engine.execution_options(**AUTOCOMMIT).connect() as connection:
@@ -87,6 +99,13 @@ class AsyncClient:
     @classmethod
     def create_queue(cls, name, ignore_unknown):
         return AsyncQueue(name, async_sessionmaker(cls.engine), ignore_unknown=ignore_unknown)
+
+    @classmethod
+    @asynccontextmanager
+    async def rolled_back(cls):
+        async with async_sessionmaker(cls.engine)() as session:
+            yield cls(session)
+            await session.rollback()
 
     def __init__(self, session):
         self.session = session
@@ -116,8 +135,11 @@ class AsyncClient:
             await work()
         await self.session.commit()
 
-    async def enqueue(self, *event):
-        await aenqueue(self.session, *event)
+    async def enqueue(self, *event, **options):
+        await aenqueue(self.session, *event, **options)
+
+    async def enqueued_events(self):
+        return await pg_outbox.sqlalchemy.aenqueued_events(self.session)
 
     async def enqueue_outside(self, *event):
         async with self.engine.execution_options(**AUTOCOMMIT).connect() as connection:
