@@ -42,7 +42,7 @@ def enqueue(
 
 
 def enqueued_events(*, using: str = DEFAULT_DB_ALIAS) -> list[EnqueuedEvent]:
-    """For a test: returns the events since the start of the test's transaction, in order. It needs grant_reader()."""
+    """For a test: returns the events that were enqueued in this transaction, in order. It needs grant_reader()."""
     # This call also opens the connection.
     is_in_transaction = not transaction.get_autocommit(using)
     return finish(list_enqueued(driver_of(connections[using].connection).fetch, is_in_transaction=is_in_transaction))

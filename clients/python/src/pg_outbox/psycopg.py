@@ -55,13 +55,13 @@ async def _enqueue(driver: Driver, statement: sql.Statement) -> UUID:
 
 
 def enqueued_events(connection: Connection[Any]) -> list[EnqueuedEvent]:
-    """For a test: returns the events since the start of the connection's transaction, in order. It needs grant_reader()."""
+    """For a test: returns the events that were enqueued in this transaction, in order. It needs grant_reader()."""
     driver = Psycopg(unwrap(connection, Connection))
     return finish(list_enqueued(driver.fetch, is_in_transaction=driver.is_in_transaction()))
 
 
 async def aenqueued_events(connection: AsyncConnection[Any]) -> list[EnqueuedEvent]:
-    """For a test: returns the events since the start of the connection's transaction, in order. It needs grant_reader()."""
+    """For a test: returns the events that were enqueued in this transaction, in order. It needs grant_reader()."""
     driver = AsyncPsycopg(unwrap(connection, AsyncConnection))
     return await list_enqueued(driver.fetch, is_in_transaction=driver.is_in_transaction())
 
