@@ -2,8 +2,11 @@
 
 import os
 import signal
+import socket
 import subprocess
 import sys
+import time
+from http.client import HTTPConnection
 from uuid import uuid4
 
 import psycopg
@@ -113,16 +116,18 @@ def test_until_idle_handles_all_that_is_due(project):
 def test_sigterm_finishes_the_running_handler(project):
     project.put("1")
     with project.start(*PG_OUTBOX, "handlers:billing", "--grace=600") as process:
+        assert "has started" in process.stdout.readline()
         assert process.stdout.readline() == "began 1\n"
         process.send_signal(signal.SIGTERM)
-        assert process.communicate() == ("", None)
+        (line,) = process.communicate()[0].splitlines()
+        assert "has stopped" in line
     assert (process.returncode, project.attempts()) == (0, [])
 
 
 def test_a_handler_that_outlasts_the_grace_loses_no_attempt(project):
     project.put("1")
     with project.start(*PG_OUTBOX, "handlers:billing", "--grace=0") as process:
-        assert process.stdout.readline() == "began 1\n"
+        assert "began 1\n" in process.stdout
         process.send_signal(signal.SIGTERM)
         process.wait()
     assert (process.returncode, project.attempts()) == (0, [0])
@@ -170,6 +175,7 @@ def test_a_worker_without_a_grant_logs_advice_and_goes_on(project):
     project.connection.execute(f"CREATE ROLE {role} LOGIN")
     project.put("1")
     with project.start(*PG_OUTBOX, "handlers:billing", PGUSER=role) as process:
+        assert "has started" in process.stdout.readline()
         assert "grant_consumer()" in process.stdout.readline()
         project.connection.execute("SELECT outbox.grant_consumer(%s)", [role])
         project.connection.execute("SELECT outbox.subscribe_queue('OUTBOX', %s, %s)", [project.queue, role])
@@ -195,3 +201,58 @@ def test_django_refuses_an_unknown_queue_and_one_that_is_defined_twice(project):
     project.write("mail/outbox_handlers", SHOP)
     code, output = project.run(*MANAGE)
     assert (code, "twice" in output) == (1, True)
+
+
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        return server.getsockname()[1]
+
+
+def status_of(port, path):
+    connection = HTTPConnection("127.0.0.1", port, timeout=60)
+    try:
+        connection.request("GET", path)
+        return connection.getresponse().status
+    finally:
+        connection.close()
+
+
+@pytest.mark.parametrize("command", [(*PG_OUTBOX, "handlers:billing"), MANAGE[:-1]])
+def test_the_probes_tell_a_living_worker_from_a_ready_one(project, command):
+    role, port = f"r{uuid4().hex}", free_port()
+    project.connection.execute(f"CREATE ROLE {role} LOGIN")
+    with project.start(*command, f"--probe-address=127.0.0.1:{port}", PGUSER=role) as process:
+        try:
+            assert any("grant_consumer()" in line for line in process.stdout)
+            with socket.create_connection(("127.0.0.1", port)) as silent:
+                silent.sendall(b"GET /liv")
+                assert [status_of(port, path) for path in ("/livez", "/readyz", "/")] == [200, 503, 404]
+            project.connection.execute("SELECT outbox.grant_consumer(%s)", [role])
+            project.connection.execute("SELECT outbox.subscribe_queue('OUTBOX', %s, %s)", [project.queue, role])
+            deadline = time.monotonic() + 60
+            while status_of(port, "/readyz") != 200:
+                assert time.monotonic() < deadline
+                time.sleep(0.05)
+        finally:
+            process.terminate()
+    assert process.returncode == 0
+
+
+def test_a_worker_whose_handlers_are_all_busy_is_alive_and_ready(project):
+    port = free_port()
+    project.put("1")
+    with project.start(*PG_OUTBOX, "handlers:billing", "--concurrency=1", f"--probe-address=127.0.0.1:{port}") as busy:
+        assert "began 1\n" in busy.stdout
+        statuses = [status_of(port, "/livez"), status_of(port, "/readyz")]
+        busy.terminate()
+        busy.communicate()
+    assert statuses == [200, 200]
+
+
+def test_a_probe_address_that_cannot_be_used_gets_one_line_and_consumes_nothing(project):
+    project.put("1")
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        for address in "8080", "127.0.0.1:http", f"127.0.0.1:{taken.getsockname()[1]}":
+            code, output = project.run(*PG_OUTBOX, "handlers:billing", "--probe-address", address)
+            assert (code, output.count("\n"), address in output) == (1, 1, True)
+    assert project.attempts() == [0]

@@ -6,9 +6,13 @@ from uuid import uuid4
 
 import psycopg
 import pytest
+from sqlalchemy import create_engine
+from sqlalchemy.orm import Session
 
+import pg_outbox.django
+import pg_outbox.sqlalchemy
 from pg_outbox import OutsideTransaction, outside
-from pg_outbox.psycopg import aenqueue, enqueue
+from pg_outbox.psycopg import aenqueue, enqueue, enqueued_events
 
 
 def stored(connection, event_id):
@@ -89,3 +93,40 @@ def test_an_event_carries_the_current_trace():
         event_id = enqueue(connection, "order", 7, "placed", {})
         connection.commit()
         assert f"00-{0xAB:032x}-{0xCD:016x}-00" in str(stored(connection, event_id))
+
+
+def test_a_test_sees_each_kind_of_payload_and_schedule():
+    later = datetime(2100, 1, 2, 3, 4, 5, 678901, tzinfo=UTC)
+    with psycopg.connect() as connection, connection.transaction(force_rollback=True):
+        event_id = enqueue(connection, "order", 1, "placed", {"n": 1}, not_before=later, headers={"a": "b"})
+        connection.execute("SELECT outbox.enqueue_text('order', '2', 'printed', '<a/>', not_before => 'infinity')")
+        connection.execute("SELECT outbox.enqueue_bytes('order', '3', 'scanned', '\\x00ff')")
+        first, second, third = enqueued_events(connection)
+    assert (first.id, first.payload, first.not_before, first.headers) == (event_id, {"n": 1}, later, {"a": "b"})
+    assert (second.payload, second.not_before.year) == ("<a/>", 9999)
+    assert (third.payload, third.not_before, third.headers) == (b"\x00\xff", None, {})
+
+
+def test_events_are_not_listed_outside_a_transaction(django_db_blocker):
+    engine = create_engine("postgresql+psycopg://")
+    with psycopg.connect() as connection, Session(engine) as session, django_db_blocker.unblock():
+        for _ in range(2):
+            with pytest.raises(OutsideTransaction):
+                enqueued_events(connection)
+            with pytest.raises(OutsideTransaction):
+                pg_outbox.sqlalchemy.enqueued_events(session)
+            with pytest.raises(OutsideTransaction):
+                pg_outbox.django.enqueued_events()
+    engine.dispose()
+
+
+def test_a_session_that_has_joined_a_test_lists_its_events_after_its_commit():
+    engine = create_engine("postgresql+psycopg://")
+    with engine.connect() as connection:
+        connection.begin()
+        session = Session(connection, join_transaction_mode="create_savepoint")
+        assert pg_outbox.sqlalchemy.enqueued_events(session) == []
+        event_id = pg_outbox.sqlalchemy.enqueue(session, "order", 1, "placed", {})
+        session.commit()
+        assert [event.id for event in pg_outbox.sqlalchemy.enqueued_events(session)] == [event_id]
+    engine.dispose()

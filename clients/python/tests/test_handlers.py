@@ -1,17 +1,20 @@
 """What a worker does with a handler that it cannot honour, and what it reports of one that fails."""
 
 import asyncio
+import math
 import re
 from dataclasses import dataclass
 from datetime import timedelta
 from decimal import Decimal
+from types import SimpleNamespace
 from typing import Annotated, Any, Literal
 
 import psycopg
 import pydantic
 import pytest
 
-from pg_outbox import Event, Park, RetryAfter
+from pg_outbox import Event, Park, RetryAfter, Snooze, Worker
+from pg_outbox._worker import deadlocks
 from pg_outbox.psycopg import AsyncQueue, Queue
 
 
@@ -155,3 +158,128 @@ def test_retry_after_is_a_warning_without_a_traceback(shop, caplog):
     (warning,) = warnings_of(caplog)
     assert "the bank is busy" in warning
     assert "Traceback" not in caplog.text
+
+
+@pytest.mark.parametrize("wait", [-1, math.nan, math.inf, timedelta(days=366)])
+def test_a_negative_or_endless_snooze_is_refused(wait):
+    with pytest.raises(ValueError, match="Snooze"):
+        Snooze(wait)
+
+
+def snoozing(shop, wait, connect=psycopg.connect):
+    queue = Queue(shop.queue, connect)
+
+    @queue.on("placed")
+    def handle(event, connection):
+        connection.execute("INSERT INTO effects VALUES ('too early')")
+        raise Snooze(wait)
+
+    return queue
+
+
+def snoozed(shop):
+    query = "SELECT aggregate_id FROM outbox.failing_messages WHERE durable = %s AND last_error IS NULL"
+    return [aggregate_id for (aggregate_id,) in shop.connection.execute(query, [shop.queue])]
+
+
+def test_a_handler_can_snooze_for_a_year(shop):
+    shop.put("1")
+    shop.work(snoozing(shop, timedelta(days=365)))
+    assert (snoozed(shop), shop.effects(), shop.errors()) == (["1"], [], {})
+
+
+def test_deliver_raises_a_snooze(shop):
+    with psycopg.connect() as connection:
+        with pytest.raises(Snooze):
+            snoozing(shop, 0).deliver(connection, "order", 1, "placed", {})
+        assert connection.execute("TABLE effects").fetchall() == []
+
+
+async def test_a_running_worker_notices_that_it_may_record_a_snooze(shop, caplog):
+    role, function = f"r{shop.queue}", "FUNCTION outbox.snooze_message"
+    shop.connection.execute(f"CREATE ROLE {role} LOGIN; GRANT ALL ON effects TO {role}")
+    shop.connection.execute("SELECT outbox.grant_consumer(%s)", [role])
+    shop.connection.execute("SELECT outbox.subscribe_queue('OUTBOX', %s, %s)", [shop.queue, role])
+    shop.connection.execute(f"REVOKE EXECUTE ON {function} FROM {role}")
+    waiting = """
+        SELECT FROM outbox.queued_message m JOIN outbox.queue q ON q.id = m.queue
+        WHERE q.name = %s AND attempts = 0 AND due_at > now() + '50 min'"""
+
+    async def snooze(aggregate_id, count):
+        shop.put(aggregate_id)
+        while shop.connection.execute(waiting, [shop.queue]).rowcount < count:  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+
+    async with asyncio.timeout(60), Worker(snoozing(shop, 3600, lambda: psycopg.connect(user=role))):
+        await snooze("before", 1)
+        shop.connection.execute(f"GRANT EXECUTE ON {function} TO {role}")
+        await snooze("after", 2)
+    assert (snoozed(shop), [each for each in caplog.records if each.name == "pg_outbox"]) == (["after"], [])
+
+
+def test_equally_exact_handlers_and_other_sizes_are_refused(shop):
+    queue = Queue(shop.queue, psycopg.connect)
+    queue.on_batch("cancelled")(generator)
+    queue.on_batch("cancelled", aggregate_type="parcel")(generator)
+    with pytest.raises(ValueError, match="'cancelled' of 'parcel'"):
+        queue.on_batch("cancelled", aggregate_type="parcel")(generator)
+    for register in queue.on("paid"), queue.on_batch("paid", size=5):
+        with pytest.raises(ValueError, match="one size"):
+            register(generator)
+
+
+def test_the_handlers_of_a_batch_keep_the_order_of_each_aggregate(shop):
+    queue, seen = Queue(shop.queue, psycopg.connect), {"1": [], "2": []}
+
+    def noting(name):
+        def handle(events, connection):
+            for event in events:
+                seen[event.aggregate_id].append((name, event.type))
+
+        return handle
+
+    histories = {"1": ["a", "b", "a", "a"], "2": ["b", "a", "b"]}
+    for name in "a", "b":
+        queue.on_batch(name)(noting(name))
+    for aggregate_id, types in histories.items():
+        for name in types:
+            put = "SELECT outbox.put_message(%s, 'order', %s, %s, '{}')"
+            shop.connection.execute(put, [shop.queue, aggregate_id, name])
+    shop.work(queue)
+    assert seen == {aggregate_id: [(name, name) for name in types] for aggregate_id, types in histories.items()}
+
+
+@dataclass
+class Priced:
+    total: int
+
+
+def test_only_the_rejected_payload_of_a_batch_pays_and_its_field_is_named(shop):
+    queue = Queue(shop.queue, psycopg.connect)
+
+    @queue.on_batch("placed")
+    def handle(events: list[Event[Priced]], connection):
+        for event in events:
+            connection.execute("INSERT INTO effects VALUES (%s)", [event.aggregate_id])
+
+    for aggregate_id, total in ("1", 1), ("2", "much"), ("3", 3):
+        shop.put(aggregate_id, payload={"total": total})
+    shop.work(queue)
+    assert (shop.effects(), list(shop.errors())) == (["1", "3"], ["2"])
+    assert "payload.total" in shop.errors()["2"]
+
+
+def test_the_pause_of_batches_doubles_only_while_deadlocks_recur(monkeypatch):
+    clock = SimpleNamespace(now=0)
+    monkeypatch.setattr(deadlocks, "time", SimpleNamespace(monotonic=lambda: clock.now))
+    pause = deadlocks.BatchPause()
+
+    def length_after(seconds):
+        clock.now += seconds
+        began_at = clock.now
+        while pause.is_on or clock.now == began_at:
+            pause.note_deadlock()
+            clock.now += 1
+        return clock.now - began_at
+
+    assert [length_after(seconds) for seconds in (0, 29, 0, 0, 0, 0, 0, 601)] == [30, 60, 120, 240, 480, 600, 600, 30]

@@ -4,7 +4,13 @@ from contextlib import contextmanager, nullcontext, suppress
 
 import psycopg
 import pytest
+from sqlalchemy import create_engine, text
+from sqlalchemy.event import listen
+from sqlalchemy.orm import sessionmaker
+from sqlalchemy_models import Effect
 
+import pg_outbox.sqlalchemy
+from pg_outbox import Park, RetryAfter, Snooze
 from pg_outbox.psycopg import Queue
 
 
@@ -84,3 +90,87 @@ def test_a_hook_cannot_hide_a_failed_commit(shop):
     shop.put("1")
     shop.work(queue)
     assert "swallowed" in shop.errors()["1"]
+
+
+def test_a_hook_cannot_hide_the_veto_of_an_inner_hook(shop, queue):
+    queue.around(lambda event: suppress(Exception))
+
+    @queue.around
+    @contextmanager
+    def veto(event):
+        yield
+        raise KeyError("not this tenant")
+
+    shop.put("1")
+    shop.work(queue)
+    assert (shop.effects(), "not this tenant" in shop.errors()["1"]) == ([], True)
+
+
+@pytest.mark.parametrize("error", [Snooze(60), RetryAfter(60), Park("never")])
+def test_steering_holds_although_a_hook_swallows_it(shop, error):
+    queue = Queue(shop.queue, psycopg.connect)
+    queue.around(lambda event: suppress(Exception))
+
+    @queue.on("placed")
+    def handle(event, connection):
+        raise error
+
+    with psycopg.connect() as connection, pytest.raises(type(error)):
+        queue.deliver(connection, "order", 1, "placed", {})
+
+
+@contextmanager
+def never_yields(event):
+    return
+    yield
+
+
+def lacks_its_decorator(event):
+    yield
+
+
+@pytest.mark.parametrize("hook", [never_yields, lacks_its_decorator])
+def test_a_hook_that_cannot_run_its_handler_is_named(shop, queue, hook):
+    queue.around(hook)
+    shop.put("1")
+    shop.work(queue)
+    assert (shop.effects(), hook.__name__ in shop.errors()["1"]) == ([], True)
+
+
+def test_only_the_option_passes_the_transaction(shop, queue, caplog):
+    seen = []
+    queue.around(lambda event, extra="default": nullcontext(seen.append(extra)))
+    with pytest.raises(TypeError, match="pass_transaction"):
+        queue.around(lambda event: nullcontext(), pass_transaction=True)
+    shop.put("1")
+    shop.work(queue)
+    assert (seen, shop.effects(), "pass_transaction" in caplog.text) == (["default"], ["1"], False)
+
+    queue.around(lambda event, connection: nullcontext())
+    shop.work(queue)
+    assert "pass_transaction" in caplog.text
+
+
+@pytest.mark.parametrize("include_commit", [False, True])
+def test_a_hook_with_the_session_also_surrounds_the_flush_and_its_listeners(shop, include_commit):
+    sessions, inside, seen = sessionmaker(create_engine("postgresql+psycopg://")), [], []
+    queue = pg_outbox.sqlalchemy.Queue(shop.queue, sessions)
+    for name in "before_commit", "before_flush", "after_commit":
+        listen(sessions, name, lambda *_, name=name: seen.append((name, bool(inside))))
+
+    @queue.around(pass_transaction=True, include_commit=include_commit)
+    @contextmanager
+    def hook(event, session):
+        session.execute(text("SET LOCAL app.tenant = 'acme'"))
+        inside.append(True)
+        yield
+        inside.clear()
+
+    @queue.on("placed")
+    def handle(event, session):
+        session.add(Effect(name=session.scalar(text("SHOW app.tenant"))))
+
+    shop.put("1")
+    shop.work(queue)
+    assert shop.effects() == ["acme"]
+    assert seen == [("before_commit", True), ("before_flush", True), ("after_commit", include_commit)]
