@@ -4,7 +4,6 @@ Start it with: pg-outbox handler:invoicing --timeout 30
 """
 from dataclasses import dataclass
 from decimal import Decimal
-from uuid import uuid5
 
 from models import Invoice, sessions
 from pg_outbox import Event
@@ -26,4 +25,4 @@ def make_invoice(event: Event[Placed], session: Session) -> None:
     # If a restore repeats the event, consumers recognize its derived id.
     # Give each further event another id, or it is dropped.
     enqueue(session, "invoice", order_id, "issued", {"total": float(total)},
-            event_id=uuid5(event.id, "invoicing issued"), on_conflict="return")
+            event_id=event.derive_id("invoicing issued"), on_conflict="return")

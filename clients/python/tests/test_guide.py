@@ -9,7 +9,11 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from django.db import connections, transaction
+from sqlalchemy import create_engine
+from sqlalchemy.orm import sessionmaker
+from sqlalchemy_models import Effect
 
+import pg_outbox.sqlalchemy
 from pg_outbox.django import Queue
 
 GUIDE = (Path(__file__).parents[3] / "docs/python.md").read_text()
@@ -79,3 +83,17 @@ def test_a_handler_and_its_callback_have_the_tenant_of_their_event(shop, monkeyp
     with django_db_blocker.unblock():
         shop.work(billing)
     assert seen == ["acme", "acme", "globex", "globex"]
+
+
+def test_a_hook_gives_the_session_the_schema_of_its_event(shop):
+    billing = pg_outbox.sqlalchemy.Queue(shop.queue, sessionmaker(create_engine("postgresql+psycopg://")))
+    exec(printed("pass_transaction"), {"billing": billing, "contextmanager": contextmanager})
+    billing.on("placed")(lambda event, session: session.add(Effect(name=event.headers["tenant"])))
+
+    shop.connection.execute(f"CREATE SCHEMA {shop.queue} CREATE TABLE effects (name text)")
+    put = "SELECT outbox.put_message(%s, 'order', '1', 'placed', '{}', headers => %s)"
+    for tenant in shop.queue, "public":
+        shop.connection.execute(put, [shop.queue, f'{{"tenant": "{tenant}"}}'])
+    shop.work(billing)
+    assert shop.effects() == ["public"]
+    assert shop.connection.execute(f"TABLE {shop.queue}.effects").fetchall() == [(shop.queue,)]

@@ -1,7 +1,6 @@
 """Makes an invoice for each placed order. outbox_worker finds this module."""
 from dataclasses import dataclass
 from decimal import Decimal
-from uuid import uuid5
 
 from pg_outbox import Event
 from pg_outbox.django import Queue, enqueue
@@ -22,4 +21,4 @@ def make_invoice(event: Event[Placed]) -> None:
     # If a restore repeats the event, consumers recognize its derived id.
     # Give each further event another id, or it is dropped.
     enqueue("invoice", order_id, "issued", {"total": float(total)},
-            event_id=uuid5(event.id, "invoicing issued"), on_conflict="return")
+            event_id=event.derive_id("invoicing issued"), on_conflict="return")

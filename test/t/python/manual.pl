@@ -1,6 +1,6 @@
 # The code and the commands of docs/python.md lead to a handled event, as printed, and its test passes without NATS.
 # The page of 1.7.0 runs too, because programs for a release must keep working.
-# install.pl covers the ways to install.
+# install.pl covers the ways to install, and recipes.pl the recipes.
 
 use strict;
 use warnings;
@@ -72,6 +72,26 @@ def test_the_hook_chooses_the_tenant(db):
     from django_tenants.utils import schemas
     billing.deliver("order", 43, "placed", {"total": "1"}, headers={"tenant": "acme"})
     assert schemas == ["acme"]
+PYTHON
+
+my $test_of_handlers = <<'PYTHON';
+def test_an_order_is_cancelled_and_a_parcel_is_not(db):
+    Invoice.objects.create(order_id=44, total=1)
+    with pytest.raises(LookupError):
+        billing.deliver("parcel", 44, "cancelled", {})
+    billing.deliver("order", 44, "cancelled", {})
+    assert not Invoice.objects.filter(order_id=44)
+def test_a_receipt_has_a_derived_id(db):
+    billing.deliver("order", 44, "paid", {}, event_id=UUID(int=1))
+    assert [event.id.hex for event in enqueued_events()] == [md5(f"billing receipt {UUID(int=1)}".encode()).hexdigest()]
+PYTHON
+my $imports = <<'PYTHON';
+from hashlib import md5
+from uuid import UUID
+import pytest
+from pg_outbox.django import enqueue, enqueued_events
+from shop.models import Invoice
+from shop.outbox_handlers import billing
 PYTHON
 
 sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
@@ -163,6 +183,30 @@ sub check_flask
 	return;
 }
 
+sub check_probes
+{
+	my $port = PostgreSQL::Test::Cluster::get_free_port();
+	my ($command, @probes) = split(/\n/, printed(qr/--probe-address/) =~ s/8080/$port/gr =~ s/0\.0\.0\.0/127.0.0.1/r);
+	my $arguments = $command =~ s/^pg-outbox | &$//gr;
+	my $url = "postgresql+psycopg://app\@$server/postgres";
+	my $out = '';
+	my $worker = IPC::Run::start(in_project("env DATABASE_URL=$url python -m pg_outbox $arguments"), '>&', \$out);
+
+	run_ok(s/--retry 5/--retry @{[ slack(60) ]} --retry-delay 1/r . ' --noproxy 127.0.0.1', 'a probe succeeds')
+	  foreach @probes;
+	$worker->signal('TERM');
+	ok($worker->finish, '... and the worker stops') or diag($out);
+	return;
+}
+
+sub check_handlers
+{
+	append_to_file("$project/test_handlers.py",
+		$imports . printed(qr/derive_id\("billing/) . printed(qr/aggregate_type=/) . $test_of_handlers);
+	run_ok(as_application('python -m pytest -q --reuse-db test_handlers.py'), "the page's further handlers work");
+	return;
+}
+
 sub check_tests
 {
 	my ($page) = @_;
@@ -182,13 +226,17 @@ foreach my $page (sort keys %blocks_of)
 {
 	open_page(@{ $blocks_of{$page} });
 	check_programs($page);
-	check_flask() if $page eq 'the page';
+	next if $page ne 'the page';
+	check_flask();
+	check_probes();
 }
 $nats->stop;
+sql(page_text('docs/python.md') =~ /`(SELECT outbox\.grant_reader[^`]*)`/);
 foreach my $page (sort keys %blocks_of)
 {
 	open_page(@{ $blocks_of{$page} });
 	check_tests($page);
+	check_handlers() if $page eq 'the page';
 }
 check_no_crash($node);
 done_testing();
