@@ -1,4 +1,4 @@
-"""The listeners of a session see in a handler what they see in a request that runs the same code."""
+"""The listeners of a session see in a handler what they see in a request that runs the same code, and commits at its end."""
 
 import pytest
 from sqlalchemy import create_engine, event, insert
@@ -90,7 +90,7 @@ def growing_in_info(sessions, seen):
     def collect(session, context):
         session.info.setdefault("names", []).extend(names(session.new))
 
-    event.listen(sessions, "after_commit", lambda session: seen.extend(session.info.pop("names")))
+    event.listen(sessions, "after_commit", lambda session: seen.extend(session.info.pop("names", [])))
 
 
 def in_a_variable(sessions, seen):
@@ -113,8 +113,7 @@ def compare(shop, engine, listen, work):
     listen(sessions, seen)
     with sessions() as session:
         work(session)
-        if work in UNFINISHED:
-            session.commit()
+        session.commit()
     in_request = seen.copy(), shop.effects()
     seen.clear()
     shop.connection.execute("DELETE FROM effects")
@@ -140,10 +139,9 @@ def test_listeners_that_keep_their_rows_on_the_session(shop, engine, listen, wor
     compare(shop, engine, listen, work)
 
 
-@pytest.mark.parametrize("work", [no_commit, one_commit])
 @pytest.mark.parametrize("listen", [in_a_variable, each_call])
-def test_any_listener_of_a_single_commit(shop, engine, listen, work):
-    compare(shop, engine, listen, work)
+def test_any_listener_of_a_single_commit(shop, engine, listen):
+    compare(shop, engine, listen, no_commit)
 
 
 @pytest.mark.parametrize("bind_of", [lambda session: session.bind, lambda session: session.get_bind()])
@@ -155,7 +153,7 @@ def test_a_listener_can_open_a_session_of_its_own(shop, engine, bind_of):
                 own.add(Effect(name="audit"))
             seen.append(shop.effects())
 
-    compare(shop, engine, listen, one_commit)
+    compare(shop, engine, listen, no_commit)
 
 
 def test_the_listeners_of_an_async_session(shop):
@@ -172,7 +170,7 @@ def test_the_listeners_of_an_async_session(shop):
 
     shop.put("1")
     shop.work(queue)
-    assert seen == [["a"], ["b"]]
+    assert seen == [["a"], ["b"], []]
 
 
 def test_a_listener_reads_the_rows_of_a_tenant(shop, engine):
@@ -198,3 +196,35 @@ def test_a_write_to_another_database_after_the_last_commit_is_kept(shop, engine,
     shop.work(queue)
     other.dispose()
     assert other_database.execute("SELECT name FROM effects").fetchall() == [("other",)]
+
+
+def test_what_a_handler_notes_after_its_commit_reaches_before_commit(shop, engine):
+    """An aggregate keeps its domain events in an attribute that is no column."""
+    rows = []
+
+    def listen(sessions, seen):
+        @event.listens_for(sessions, "before_commit")
+        def publish(session):
+            for name in [name for row in session for name in vars(row).pop("events", [])]:
+                session.add(Effect(name=name))
+                seen.append(name)
+
+    def work(session):
+        rows.append(Effect(name="a"))
+        session.add(rows[-1])
+        session.commit()
+        rows[-1].events = ["billed"]
+
+    compare(shop, engine, listen, work)
+
+
+def test_what_a_handler_notes_after_its_commit_reaches_after_commit(shop, engine):
+    def listen(sessions, seen):
+        event.listen(sessions, "after_begin", lambda session, *_: session.info.update(tasks=[]))
+        event.listen(sessions, "after_commit", lambda session: seen.extend(session.info.pop("tasks")))
+
+    def work(session):
+        one_commit(session)
+        session.info["tasks"].append("mail")
+
+    compare(shop, engine, listen, work)
