@@ -228,3 +228,33 @@ def test_what_a_handler_notes_after_its_commit_reaches_after_commit(shop, engine
         session.info["tasks"].append("mail")
 
     compare(shop, engine, listen, work)
+
+
+def two_savepoints(session):
+    for name in "ab":
+        with session.begin_nested():
+            session.add(Effect(name=name))
+
+
+@pytest.mark.parametrize("work", [two_commits, two_savepoints])
+@pytest.mark.parametrize("moment", ["before_flush", "before_commit"])
+def test_a_list_that_grows_by_assignment_announces_each_row_once(shop, engine, moment, work):
+    def listen(sessions, seen):
+        @event.listens_for(sessions, moment)
+        def collect(session, *_):
+            session.info["names"] = session.info.get("names", []) + names(session.new)
+
+        event.listen(sessions, "after_commit", lambda session: seen.extend(session.info.pop("names", [])))
+
+    compare(shop, engine, listen, work)
+
+
+def test_a_counter_of_flushed_rows_counts_each_row_once(shop, engine):
+    def listen(sessions, seen):
+        @event.listens_for(sessions, "before_flush")
+        def count(session, *_):
+            session.info["count"] = session.info.get("count", 0) + len(session.new)
+
+        event.listen(sessions, "after_commit", lambda session: seen.extend("x" * session.info.pop("count", 0)))
+
+    compare(shop, engine, listen, two_commits)

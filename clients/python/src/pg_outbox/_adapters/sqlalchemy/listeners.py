@@ -2,6 +2,7 @@
 
 An application's listeners of before_commit leave notes for those of after_commit, in `session.info` or in attributes of
 the session. The handler's next commit() can replace these notes, and each commit() expires the rows in them.
+All other values on the session stay as the handler has left them.
 """
 
 from collections.abc import Callable
@@ -26,7 +27,41 @@ class _Commit(NamedTuple):
             state.dict.update(values)
 
     def has_all_notes_of(self, earlier: "_Commit") -> bool:
-        return all(self.notes.get(key, _MISSING) is value for key, value in earlier.notes.items())
+        return all(_includes(self.notes.get(key, _MISSING), value) for key, value in earlier.notes.items())
+
+
+def _includes(later: object, earlier: object) -> bool:
+    """A listener can also grow its note by assignment, as in `rows = rows + new`."""
+    if isinstance(later, list | tuple | set) and isinstance(earlier, list | tuple | set):
+        return bool(earlier or later is earlier) and set(map(id, earlier)) <= set(map(id, later))
+    return later is earlier
+
+
+class _WatchedListeners:
+    """Stands in for the listeners of before_commit on one session, and learns which notes they assign."""
+
+    def __init__(self, session: Session) -> None:
+        dispatch: Any = session.dispatch
+        self._listeners = dispatch.before_commit.for_modify(dispatch)
+        self.assigned: set[tuple[bool, Any]] = set()
+        dispatch.before_commit = self
+
+    def __call__(self, session: Session) -> None:
+        if self._listeners:
+            before = _notes_of(session)
+            self._listeners(session)
+            after = _notes_of(session)
+            self.assigned |= {key for key, value in after.items() if before.get(key, _MISSING) is not value}
+
+    def __getattr__(self, name: str) -> Any:
+        """A handler can add and remove listeners."""
+        return getattr(self._listeners, name)
+
+
+def _notes_of(session: Session) -> Notes:
+    attributes = vars(session)
+    notes: Notes = {(False, name): attributes[name] for name in attributes.keys() - _ATTRIBUTES_OF_SQLALCHEMY}
+    return notes | {(True, name): value for name, value in session.info.items()}
 
 
 class HeldListeners:
@@ -36,6 +71,7 @@ class HeldListeners:
         """`on_commit` learns at once of each commit that is not a savepoint's."""
         dispatch: Any = session.dispatch
         self._listeners = dispatch.after_commit.for_modify(dispatch)
+        self._before_commit = _WatchedListeners(session)
         self._session = session
         self._on_commit = on_commit
         self._commits: list[_Commit] = []
@@ -73,9 +109,8 @@ class HeldListeners:
                 self._listeners(self._session)
 
     def _notes(self) -> Notes:
-        attributes = vars(self._session)
-        notes: Notes = {(False, name): attributes[name] for name in attributes.keys() - _ATTRIBUTES_OF_SQLALCHEMY}
-        return notes | {(True, name): value for name, value in self._session.info.items()}
+        assigned = self._before_commit.assigned
+        return {key: value for key, value in _notes_of(self._session).items() if key in assigned} if assigned else {}
 
     def _replace_notes(self, old: Notes, new: Notes) -> None:
         """A note that both have stays as the listeners have left it."""
