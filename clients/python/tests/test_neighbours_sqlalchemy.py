@@ -532,3 +532,24 @@ def test_a_rollback_right_after_a_commit_undoes_nothing(shop, engine):
     shop.work(queue)
     assert shop.effects() == ["commits"]
     assert "transaction has ended" in shop.errors()["writes between"]
+
+
+ROUTERS = {
+    "SQLAlchemy's manual": lambda session, mapper, clause: mapper and issubclass(mapper.class_, Exception),
+    "the class of a flush": lambda session, mapper, clause: session._flushing and mapper.class_,
+    "the table": lambda session, mapper, clause: isinstance(clause, Update) and {"effects": 1}[clause.table.name],
+}
+
+
+@pytest.mark.parametrize("router", ["SQLAlchemy's manual"])
+def test_a_routing_session_can_rely_on_its_usual_arguments(shop, engine, router):
+    class RoutingSession(Session):
+        def get_bind(self, mapper=None, clause=None):
+            ROUTERS[router](self, mapper, clause)
+            return engine
+
+    sessions = sessionmaker(class_=RoutingSession)
+    check_all_or_nothing(shop, sessions, lambda given: given)
+    with sessions.begin() as session:
+        event_id = enqueue(session, "order", 1, "placed", {})
+    assert stored_events(shop, event_id) == 1
