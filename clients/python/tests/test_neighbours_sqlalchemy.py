@@ -541,7 +541,7 @@ ROUTERS = {
 }
 
 
-@pytest.mark.parametrize("router", ["SQLAlchemy's manual"])
+@pytest.mark.parametrize("router", ROUTERS)
 def test_a_routing_session_can_rely_on_its_usual_arguments(shop, engine, router):
     class RoutingSession(Session):
         def get_bind(self, mapper=None, clause=None):
