@@ -238,3 +238,15 @@ def test_a_spy_sees_the_calls_of_the_handler(shop):
     shop.put("1", "2")
     shop.work(queue)
     assert (shop.effects(), shop.errors()) == (["1", "2"], {})
+
+
+def test_a_hook_cannot_keep_its_atomic_open_beyond_the_commit(shop, caplog):
+    queue = Queue(shop.queue)
+    queue.around(lambda event: transaction.atomic(), include_commit=True)
+    queue.on("placed")(lambda event: Effect.objects.create(name=event.aggregate_id))
+    with pytest.raises(transaction.TransactionManagementError, match="include_commit"), transaction.atomic():
+        queue.deliver("order", "delivered", "placed", {})
+    shop.put("1")
+    shop.work(queue)
+    assert "is handled" not in caplog.text
+    assert (shop.effects(), "include_commit" in shop.errors()["1"]) == ([], True)
