@@ -250,3 +250,19 @@ def test_a_hook_cannot_keep_its_atomic_open_beyond_the_commit(shop, caplog):
     shop.work(queue)
     assert "is handled" not in caplog.text
     assert (shop.effects(), "include_commit" in shop.errors()["1"]) == ([], True)
+
+
+def test_a_hook_and_later_handlers_can_use_a_cursor_in_its_own_thread(shop, caplog):
+    queue, kept = Queue(shop.queue), []
+
+    @queue.around(include_commit=True, pass_transaction=True)
+    @contextmanager
+    def hook(event, connection):
+        kept.append(connection.cursor())
+        yield
+        kept[-1].execute("INSERT INTO effects VALUES (%s)", [f"after {event.aggregate_id}"])
+
+    queue.on("placed")(lambda event: kept[0].execute("INSERT INTO effects VALUES (%s)", [event.aggregate_id]))
+    shop.put("1", "2")
+    shop.work(queue)
+    assert (shop.effects(), shop.errors()) == (["1", "2", "after 1", "after 2"], {})
