@@ -1,6 +1,7 @@
 """A handler that returns its work, instead of doing it, must not consume its event."""
 
 from contextlib import ExitStack, closing
+from unittest.mock import patch
 
 import pytest
 from django_models import Effect as DjangoEffect
@@ -9,8 +10,9 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 from sqlalchemy_models import Effect
 
+import pg_outbox.sqlalchemy
 from pg_outbox import django
-from pg_outbox.sqlalchemy import AsyncQueue, Queue
+from pg_outbox.sqlalchemy import AsyncQueue, Queue, aenqueue
 
 
 @pytest.fixture
@@ -68,8 +70,19 @@ def test_a_write_of_an_async_session_that_nobody_has_awaited(shop, unawaited):
             unawaited(session.delete(row))
         if event.aggregate_id == "execute":
             unawaited(session.execute(delete(Effect)))
+        if event.aggregate_id == "scalar":
+            unawaited(session.scalar(delete(Effect).returning(Effect.name)))
+        if event.aggregate_id == "aenqueue":
+            unawaited(aenqueue(session, "invoice", 1, "issued", {}))
 
-    check(shop, queue, ["delete", "execute"], ["commit"])
+    check(shop, queue, ["aenqueue", "delete", "execute", "scalar"], ["commit"])
+
+
+@pytest.mark.parametrize("autospec", [None, True])
+async def test_a_mock_of_aenqueue_can_be_awaited(autospec):
+    with patch("pg_outbox.sqlalchemy.aenqueue", autospec=autospec) as mock:
+        await pg_outbox.sqlalchemy.aenqueue(None, "invoice", 1, "issued", {})
+    mock.assert_awaited_once()
 
 
 def test_the_calls_of_django(shop, django_db_blocker, unawaited):

@@ -15,6 +15,7 @@ from ._core.steps import finish
 from ._driver.driver import Driver
 from ._driver.seal import SealedConnection, unwrap
 from ._driver.transaction import DriverTransaction, Transaction
+from ._executor.awaits import must_be_awaited
 from ._executor.queue import BaseQueue
 
 __all__ = ["AsyncQueue", "Queue", "aenqueue", "aenqueued_events", "enqueue", "enqueued_events"]
@@ -35,6 +36,7 @@ def enqueue(
     return finish(_enqueue(Psycopg(unwrap(connection, Connection)), statement))
 
 
+@must_be_awaited
 async def aenqueue(
     connection: AsyncConnection[Any],
     aggregate_type: str,
