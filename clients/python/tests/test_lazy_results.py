@@ -37,7 +37,9 @@ def test_a_statement_of_sqlalchemy(shop):
         "map": lambda session: map(session.add, [Effect(name="map")]),
         "text": lambda session: text("INSERT INTO effects VALUES ('text')"),
     }
+    executed = insert(Effect).values(name="executed")
     sound = {
+        "executed": lambda session: (session.execute(executed), executed),
         "result": lambda session: [session.execute(insert(Effect).values(name="result"))],
         "select": lambda session: (session.add(Effect(name="select")), select(Effect), session.query(Effect)),
     }
