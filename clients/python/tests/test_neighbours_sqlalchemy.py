@@ -553,3 +553,10 @@ def test_a_routing_session_can_rely_on_its_usual_arguments(shop, engine, router)
     with sessions.begin() as session:
         event_id = enqueue(session, "order", 1, "placed", {})
     assert stored_events(shop, event_id) == 1
+
+
+def test_a_request_that_raises_drops_its_event_without_a_warning(engine, caplog):
+    with suppress(KeyError), Session(engine) as session:
+        enqueue(session, "order", 1, "placed", {})
+        raise KeyError("not found")
+    assert "dropped" not in caplog.text

@@ -3,6 +3,7 @@
 A session begins a transaction by itself, so enqueue() cannot know that the caller has already made its last commit.
 """
 
+import sys
 from weakref import WeakKeyDictionary
 
 from sqlalchemy import event
@@ -32,5 +33,7 @@ def _after_rollback(session: Session) -> None:
 @event.listens_for(Session, "after_transaction_end")
 def _after_transaction(session: Session, transaction: SessionTransaction) -> None:
     if transaction.parent is None:
-        for description in _uncommitted.pop(session, ()):
+        dropped = _uncommitted.pop(session, [])
+        # A block that ends with an exception is meant to leave nothing.
+        for description in dropped if sys.exception() is None else []:
             logger.warning("event %s is dropped, because its session was closed without a commit()", description)
