@@ -560,3 +560,21 @@ def test_a_request_that_raises_drops_its_event_without_a_warning(engine, caplog)
         enqueue(session, "order", 1, "placed", {})
         raise KeyError("not found")
     assert "dropped" not in caplog.text
+
+
+def test_what_a_hook_notes_in_a_scoped_session_reaches_only_its_own_handler(shop, engine):
+    sessions, seen = scoped_session(sessionmaker(engine)), []
+    queue = Queue(shop.queue, sessions)
+
+    @queue.around
+    @contextmanager
+    def as_user(event):
+        if event.payload:
+            sessions.info["user"] = event.payload["user"]
+        yield
+
+    queue.on("placed")(lambda event, session: seen.append(session.info.get("user")))
+    shop.put("1", payload={"user": "ann"})
+    shop.put("1")
+    shop.work(queue)
+    assert seen == ["ann", None]
