@@ -235,3 +235,35 @@ def test_a_structured_event_looks_like_a_binary_one():
 def test_a_long_number_of_a_structured_event_keeps_its_digits_in_a_union():
     text = f'{{"specversion": "1.0", "type": "placed", "data": {{"total": {TOTAL}}}}}'
     assert received(dict[str, Decimal] | None, text).payload == {"total": TOTAL}
+
+
+def test_a_later_class_of_a_union_cannot_fail_a_payload_that_fits_an_earlier():
+    @dataclass
+    class Placed:
+        total: int
+
+    @dataclass
+    class Refunded:
+        total: int
+
+        def __post_init__(self):
+            assert self.total < 0
+
+    assert codec.read(Placed | Refunded, '{"total": 1}', None, is_envelope=False) == Placed(1)
+
+
+def test_a_class_with_only_the_reading_method_of_a_model():
+    class Own(dict):
+        @classmethod
+        def model_validate_json(cls, text):
+            return cls(json.loads(text))
+
+    assert codec.read(Own, '{"total": 1}', None, is_envelope=False) == {"total": 1}
+
+
+def test_an_optional_model_that_finds_no_field_gets_the_warning(caplog):
+    class Defaults(pydantic.BaseModel):
+        total: int = 0
+
+    codec.read(Defaults | None, '{"sum": 1}', None, is_envelope=False)
+    assert "none of the fields" in caplog.text

@@ -97,7 +97,10 @@ class _Conversion:
             trial = _Conversion()
             try:
                 result = trial.convert(kind, value, path)
-            except (TypeError, ValueError) as error:
+            except Exception as error:
+                # A class's own check can raise anything. That must not fail a value that fits an earlier kind.
+                if not (fits or isinstance(error, TypeError | ValueError)):
+                    raise
                 errors.append(str(error))
                 continue
             if not fits and not trial.matches:
