@@ -1,4 +1,4 @@
-"""The listeners of a session see in a handler what they see in a request that runs the same code, and commits at its end."""
+"""The listeners of a session see in a handler what they see in a request with the same code and a final commit."""
 
 import pytest
 from sqlalchemy import create_engine, event, insert

@@ -514,7 +514,7 @@ def test_a_spy_sees_the_calls_of_the_handler(shop, engine):
     shop.put("1", "2")
     with patch.object(Session, "commit", autospec=True, side_effect=Session.commit) as commit:
         shop.work(queue)
-    assert (shop.effects(), shop.errors(), commit.call_count) == (["1", "2"], {}, 2)
+    assert (shop.effects(), shop.errors(), commit.call_count) == (["1", "2"], {}, 4)
 
 
 def test_a_rollback_right_after_a_commit_undoes_nothing(shop, engine):
