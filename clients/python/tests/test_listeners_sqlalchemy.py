@@ -249,12 +249,24 @@ def test_a_list_that_grows_by_assignment_announces_each_row_once(shop, engine, m
     compare(shop, engine, listen, work)
 
 
-def test_a_counter_of_flushed_rows_counts_each_row_once(shop, engine):
+@pytest.mark.parametrize("moment", ["before_flush", "before_commit"])
+def test_a_counter_counts_each_row_once(shop, engine, moment):
     def listen(sessions, seen):
-        @event.listens_for(sessions, "before_flush")
+        @event.listens_for(sessions, moment)
         def count(session, *_):
             session.info["count"] = session.info.get("count", 0) + len(session.new)
 
         event.listen(sessions, "after_commit", lambda session: seen.extend("x" * session.info.pop("count", 0)))
+
+    compare(shop, engine, listen, two_commits)
+
+
+def test_a_dict_that_grows_by_assignment_announces_each_row_once(shop, engine):
+    def listen(sessions, seen):
+        @event.listens_for(sessions, "before_commit")
+        def collect(session):
+            session.info["rows"] = session.info.get("rows", {}) | {row.name: [row] for row in session.new}
+
+        event.listen(sessions, "after_commit", lambda session: seen.extend(session.info.pop("rows")))
 
     compare(shop, engine, listen, two_commits)

@@ -26,15 +26,15 @@ class _Commit(NamedTuple):
         for state, values in self.rows:
             state.dict.update(values)
 
-    def has_all_notes_of(self, earlier: "_Commit") -> bool:
-        return all(_includes(self.notes.get(key, _MISSING), value) for key, value in earlier.notes.items())
+    def has_all_items_of(self, earlier: "_Commit") -> bool:
+        return all(_items_of(note) <= _items_of(self.notes.get(key)) for key, note in earlier.notes.items())
 
 
-def _includes(later: object, earlier: object) -> bool:
-    """A listener can also grow its note by assignment, as in `rows = rows + new`."""
-    if isinstance(later, list | tuple | set) and isinstance(earlier, list | tuple | set):
-        return bool(earlier or later is earlier) and set(map(id, earlier)) <= set(map(id, later))
-    return later is earlier
+def _items_of(note: object) -> set[int]:
+    """Returns the ids of what a note has collected. A counter or a flag has collected nothing."""
+    if isinstance(note, dict):
+        return set(map(id, note)).union(*map(_items_of, note.values()))
+    return set(map(id, note)) if isinstance(note, list | tuple | set | frozenset) else set()
 
 
 class _WatchedListeners:
@@ -93,7 +93,7 @@ class HeldListeners:
         return getattr(self._listeners, name)
 
     def run(self) -> None:
-        """Calls the listeners for the last commit, and for each earlier one whose notes were replaced.
+        """Calls the listeners for the last commit, and for each earlier one whose items its successor lacks.
 
         A note that only grew, such as a list, has the rows of several commits. Another call would repeat those.
         """
@@ -102,7 +102,7 @@ class HeldListeners:
         for commit in commits:
             commit.restore_rows()
         for commit, following in zip_longest(commits, commits[1:]):
-            if following is None or not following.has_all_notes_of(commit):
+            if following is None or not following.has_all_items_of(commit):
                 commit.restore_rows()
                 self._replace_notes(shown, commit.notes)
                 shown = commit.notes
