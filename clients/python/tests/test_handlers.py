@@ -160,7 +160,7 @@ def test_retry_after_is_a_warning_without_a_traceback(shop, caplog):
     assert "Traceback" not in caplog.text
 
 
-@pytest.mark.parametrize("wait", [-1, math.nan, math.inf, timedelta(days=366)])
+@pytest.mark.parametrize("wait", [-1, math.nan, math.inf, timedelta(days=360, seconds=1)])
 def test_a_negative_or_endless_snooze_is_refused(wait):
     with pytest.raises(ValueError, match="Snooze"):
         Snooze(wait)
@@ -182,10 +182,22 @@ def snoozed(shop):
     return [aggregate_id for (aggregate_id,) in shop.connection.execute(query, [shop.queue])]
 
 
-def test_a_handler_can_snooze_for_a_year(shop):
+def test_a_handler_can_snooze_for_360_days(shop):
     shop.put("1")
-    shop.work(snoozing(shop, timedelta(days=365)))
+    shop.work(snoozing(shop, timedelta(days=360)))
     assert (snoozed(shop), shop.effects(), shop.errors()) == (["1"], [], {})
+
+
+def test_a_retry_after_365_days_is_given_back(shop):
+    queue = Queue(shop.queue, psycopg.connect)
+
+    @queue.on("placed")
+    def handle(event, connection):
+        raise RetryAfter(timedelta(days=365), "next year")
+
+    shop.put("1")
+    shop.work(queue)
+    assert "next year" in shop.errors()["1"]
 
 
 def test_deliver_raises_a_snooze(shop):
