@@ -267,6 +267,17 @@ function ofPrisma() {
 		assert.match(String(outcome.error), /transaction is aborted|caught SQL error/)
 	})
 
+	it('Prisma: computes no field of a row that the handler returns', async t => {
+		const db = new PrismaClient({ adapter: new PrismaPg({ connectionString: extensionUrl }) })
+			.$extends({ result: { effect: { loud: { compute: () => assert.fail('the field was computed') } } } })
+		const f = await Fixture.begin(t, extensionUrl, url => ({ ...clients.prisma(url), adapter: prismaAdapter(db) }))
+
+		t.after(() => db.$disconnect())
+		await f.put('a/placed')
+		await f.outbox.drain(f.queue, { placed: f.record })
+		assert.deepEqual(await f.effects(), ['a/placed'])
+	})
+
 	it("Prisma: runs an operation only once it is awaited, and keeps the application's extensions", async t => {
 		const db = new PrismaClient({ adapter: new PrismaPg({ connectionString: extensionUrl }) })
 		const extended = db.$extends({
