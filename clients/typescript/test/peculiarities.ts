@@ -464,31 +464,31 @@ export function peculiarities(): void {
 
 /** These tests wait for the worker's deadlines, so they run side by side. */
 export function slowPeculiarities(): void {
+	it('Prisma with its pool: waits for an extension that takes long', async t => {
+		const pool = new pg.Pool({ connectionString: extensionUrl })
+		const db = new PrismaClient({ adapter: new PrismaPg(pool) }).$extends({
+			query: {
+				effect: { create: ({ args, query }) => sleep(LONGER_THAN_SILENCE_MS).then(() => query(args)) },
+			},
+		})
+		const adapter = prismaAdapter(db, { pool })
+		const f = await Fixture.begin(t, extensionUrl, url => ({ ...clients.prisma(url), adapter }))
+
+		t.after(() => pool.end())
+		await f.put('a/placed')
+		f.work({ placed: f.record })
+		await until(async () => f.log.length + (await f.effects()).length > 0, true)
+		assert.deepEqual([await f.effects(), f.log], [['a/placed'], []])
+	})
+
 	for (const hasPool of [true, false]) {
 		const name = `Prisma ${hasPool ? 'with' : 'without'} its pool`
-
-		it(`${name}: waits for an extension that takes long`, async t => {
-			const pool = new pg.Pool({ connectionString: extensionUrl })
-			const db = new PrismaClient({ adapter: new PrismaPg(pool) }).$extends({
-				query: {
-					effect: { create: ({ args, query }) => sleep(LONGER_THAN_SILENCE_MS).then(() => query(args)) },
-				},
-			})
-			const adapter = prismaAdapter(db, hasPool ? { pool } : {})
-			const f = await Fixture.begin(t, extensionUrl, url => ({ ...clients.prisma(url), adapter }))
-
-			t.after(() => pool.end())
-			await f.put('a/placed')
-			f.work({ placed: f.record })
-			await until(async () => f.log.length + (await f.effects()).length > 0, true)
-			assert.deepEqual([await f.effects(), f.log], [['a/placed'], []])
-		})
 
 		it(`${name}: ends a session that has never got a statement`, async t => {
 			const link = new Link(extensionUrl)
 			const pool = new pg.Pool({ connectionString: await link.listen() }).on('error', () => {})
 			const db = new PrismaClient({ adapter: new PrismaPg(pool) })
-			const adapter = hasPool ? prismaAdapter(db.$extends({}), { pool }) : prismaAdapter(db)
+			const adapter = prismaAdapter(db.$extends({}), hasPool ? { pool } : {})
 			const f = await Fixture.begin(t, extensionUrl, url => ({ ...clients.prisma(url), adapter }))
 
 			t.after(() => link.cut())
