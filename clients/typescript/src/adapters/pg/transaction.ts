@@ -112,6 +112,10 @@ export class PgTransaction<Client extends PgClient> {
 		}
 
 		const result = this.client.query(query, ...rest)
-		return givesPromise ? this.watch(result as Promise<unknown>) : result
+
+		if (givesPromise) return this.watch(result as Promise<unknown>)
+		// A callback or a cursor gets the answer, so the session only learns that a statement was sent.
+		void this.session.expect(Promise.resolve())
+		return result
 	}
 }
