@@ -578,3 +578,16 @@ def test_what_a_hook_notes_in_a_scoped_session_reaches_only_its_own_handler(shop
     shop.put("1")
     shop.work(queue)
     assert seen == ["ann", None]
+
+
+def test_a_session_without_autobegin(shop, engine):
+    queue = Queue(shop.queue, sessionmaker(engine, autobegin=False))
+
+    @queue.on("placed")
+    def handle(event, session):
+        with session.begin():
+            session.add(Effect(name=event.aggregate_id))
+
+    shop.put("1")
+    shop.work(queue)
+    assert (shop.effects(), shop.errors()) == (["1"], {})
