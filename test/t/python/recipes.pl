@@ -19,8 +19,8 @@ my $node = new_cluster('main', nats => $nats, extra => "listen_addresses = '127.
 my $project = PostgreSQL::Test::Utils::tempdir('project');
 my @blocks = map { $_->{text} } blocks('docs/python.md');
 my ($arguments) = page_text('docs/python.md') =~ /`pg-outbox (exports:[^`]*)`/;
-my ($limit, $exports, $log) = (3, 12, '');
-my %replica_of;
+my ($limit, $exports) = (3, 12);
+my (%replica_of, @logs);
 
 # A run is recorded outside its handler's transaction, and an effect inside. All but the first tick wait for the gate.
 append_to_file("$project/work.py", <<'PYTHON');
@@ -47,14 +47,20 @@ PYTHON
 
 sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
 
-sub soon { my ($query, $name) = @_; return ok(wait_for_query($node, 'postgres', $query), $name) || diag($log) }
+sub logs { return join('', map { slurp_file($_) } @logs) }
 
+sub soon { my ($query, $name) = @_; return ok(wait_for_query($node, 'postgres', $query), $name) || diag(logs()) }
+
+# Returns once both workers run. Before that, the replica takes no messages, and SIGTERM would kill it.
 sub start_replica
 {
 	my @environment = ('PGHOST=127.0.0.1', 'PGPORT=' . $node->port, 'PGUSER=app', 'PGDATABASE=postgres');
 	my @command = (qw(setpriv --pdeathsig KILL env -C), $project, @environment, "$bin/python", qw(-m pg_outbox));
-	my $replica = IPC::Run::start([ @command, split(' ', $arguments) ], '<', \'', '>&', \$log);
+	my $log = "$project/replica" . @logs . '.log';
+	my $replica = IPC::Run::start([ @command, split(' ', $arguments) ], '<', \'', '>', $log, '2>&1');
 
+	push @logs, $log;
+	ok(wait_until(60, sub { slurp_file($log) =~ /has started.*has started/s }), 'a replica starts') or diag(logs());
 	$replica_of{ $replica->{KIDS}[0]{PID} } = $replica;
 	return;
 }
@@ -119,7 +125,11 @@ SQL
 soon("SELECT min(due) = (SELECT min((payload ->> 'due')::timestamptz) FROM outbox.events) FROM ticks",
 	'a tick is repeated');
 $_->signal('TERM') foreach values %replica_of;
-ok($_->finish, 'a replica stops') foreach values %replica_of;
+foreach my $replica (values %replica_of)
+{
+	$replica->finish;
+	is($replica->full_result, 0, 'a replica stops');
+}
 
 is(sql('SELECT DISTINCT kind FROM runs WHERE killed ORDER BY 1'), "export\ntick", 'both kinds of handlers were killed');
 is(sql(<<'SQL'), $limit, 'no more exports ran at once than the limit');
@@ -134,6 +144,6 @@ is(sql("SELECT count(*) - (SELECT count(*) FROM ticks) FROM outbox.events WHERE 
 	1, 'there is one chain, with one next tick');
 is(sql("SELECT count(*) FROM outbox.events WHERE event_type = 'tick' AND published_at < not_before"),
 	0, 'no tick is early');
-unlike($log, qr/Traceback|ERROR|WARNING/, 'no replica has logged a failure');
+unlike(logs(), qr/Traceback|ERROR|WARNING/, 'no replica has logged a failure');
 check_no_crash($node);
 done_testing();
