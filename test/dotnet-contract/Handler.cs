@@ -21,6 +21,13 @@ internal sealed class Handler(Setup setup, DbContextOptions<Store> options) : IQ
         new Run(setup, options, db, message, cancellationToken).AttemptAsync(payload);
 }
 
+internal sealed class ParcelHandler(Setup setup, DbContextOptions<Store> options) : IQueueHandler<Store, ParcelScript>
+{
+    public Task HandleAsync(
+        Store db, ParcelScript payload, QueueMessage message, CancellationToken cancellationToken) =>
+        new Run(setup, options, db, message, cancellationToken).AttemptAsync(payload);
+}
+
 internal sealed class BatchHandler(Setup setup, DbContextOptions<Store> options) : IQueueBatchHandler<Store, Script>
 {
     public async Task HandleAsync(
@@ -41,10 +48,14 @@ internal sealed class Run(
 {
     private Script payload = new([]);
 
-    public Task AttemptAsync(Script script)
+    public async Task AttemptAsync(Script script)
     {
         payload = script;
-        return ListAsync(script.Attempts[Math.Min(message.Attempt, script.Attempts.Length) - 1]);
+        if (script is ParcelScript)
+        {
+            await WriteAsync("p");
+        }
+        await ListAsync(script.Attempts[Math.Min(message.Attempt, script.Attempts.Length) - 1]);
     }
 
     private static async Task Quietly(Task task) => await task.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
@@ -82,6 +93,12 @@ internal sealed class Run(
             TimeSpan.FromMilliseconds(int.Parse(step.Text, CultureInfo.InvariantCulture))),
         "park" => throw new ParkException(step.Text),
 #endif
+#if !RELEASE_1_6_0 && !RELEASE_1_7_0
+        "snooze" => throw new SnoozeException(
+            TimeSpan.FromMilliseconds(long.Parse(step.Text, CultureInfo.InvariantCulture))),
+        "derive" => DeriveAsync(step.Text),
+#endif
+        "unless" => File.Exists(Path.Combine(setup.Gates, step.Text)) ? Task.CompletedTask : ListAsync(step.Steps),
         "wrap" => WrapAsync(step.Steps, error => new InvalidOperationException("wrapped", error)),
         "group" => WrapAsync(step.Steps, error => new AggregateException(error)),
         "spoil" => Do(() => Array.Fill(payload.Attempts, [])),
@@ -146,6 +163,23 @@ internal sealed class Run(
 
     private Task<int> EnqueueAsync(Store store, string type) =>
         store.SaveChangesWithEventAsync("invoice", message.AggregateId, type, new { });
+
+#if !RELEASE_1_6_0 && !RELEASE_1_7_0
+    private Task<int> DeriveAsync(string label) =>
+        db.SaveChangesWithEventAsync("invoice", message.AggregateId, label, new { }, new OutboxEventOptions
+        {
+            Id = message.DeriveId(label),
+            IgnoreDuplicate = true,
+            NotBefore = new(2100, 1, 1, 0, 0, 0, TimeSpan.Zero),
+            OccurredAt = new(2000, 1, 1, 2, 0, 0, TimeSpan.FromHours(2)),
+            Subject = "outbox.derived",
+            Priority = 5,
+            AggregateVersion = 7,
+            ContentType = "application/x+json",
+            DataSchema = "urn:derived",
+            Headers = new Dictionary<string, string> { ["a"] = "b" },
+        });
+#endif
 
     private async Task EnqueueOutsideAsync(string type)
     {

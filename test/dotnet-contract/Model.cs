@@ -6,11 +6,14 @@ using Microsoft.EntityFrameworkCore;
 namespace Contract;
 
 internal sealed record Setup(
-    string Host, int Port, string Database, string User, string Password, bool Pooler, int PoolSize,
+    string Client, string Host, int Port, string Database, string User, string Password, bool Pooler, int PoolSize,
     string Queue, int Concurrency, int? TimeoutMs, bool Lenient, string Gates,
-    int? PollMs, JsonElement Listen, int? BatchSize, string? SecondQueue, bool TraceDriver);
+    int? PollMs, JsonElement Listen, int? BatchSize, string? SecondQueue, bool TraceDriver,
+    bool Hooks, bool Parcels, bool Probes, bool ListEvents);
 
-internal sealed record Script(Step[][] Attempts);
+internal record Script(Step[][] Attempts);
+
+internal sealed record ParcelScript(Step[][] Attempts) : Script(Attempts);
 
 internal sealed record Step(string Do, string Text = "", Step[]? Steps = null);
 

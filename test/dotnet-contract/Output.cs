@@ -55,12 +55,17 @@ internal sealed class Output : ILoggerProvider, ILogger
 
     public IDisposable? BeginScope<TState>(TState state) where TState : notnull => null;
 
-    public bool IsEnabled(LogLevel logLevel) => logLevel >= LogLevel.Warning;
+    public bool IsEnabled(LogLevel logLevel) => logLevel >= LogLevel.Information;
 
     public void Log<TState>(
         LogLevel logLevel, EventId eventId, TState state, Exception? exception,
         Func<TState, Exception?, string> formatter)
     {
+        if (logLevel == LogLevel.Information)
+        {
+            Print(new { info = formatter(state, exception) });
+            return;
+        }
         var line = ((IEnumerable<KeyValuePair<string, object?>>)state!)
             .Where(field => KeyOfField.ContainsKey(field.Key))
             .ToDictionary(field => KeyOfField[field.Key], field => field.Value);

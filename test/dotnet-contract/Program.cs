@@ -8,18 +8,30 @@ using PgOutbox;
 var setup = JsonSerializer.Deserialize<Setup>(args[0], JsonSerializerOptions.Web)!;
 var connection = $"Host={setup.Host};Port={setup.Port};Database={setup.Database};Username={setup.User};" +
     $"Password={setup.Password};Maximum Pool Size={setup.PoolSize};No Reset On Close={setup.Pooler}";
+if (setup.Client == "efcore_prepared")
+{
+    connection += ";Max Auto Prepare=20";
+}
 
 using var output = new Output();
 using var driverTraces = setup.TraceDriver ? DriverSpans.Trace() : null;
 var builder = Host.CreateEmptyApplicationBuilder(settings: null);
 builder.Logging.AddProvider(output);
-builder.Services.Configure<HostOptions>(host => host.ShutdownTimeout = TimeSpan.FromSeconds(1));
+builder.Services.Configure<HostOptions>(options => options.ShutdownTimeout = TimeSpan.FromSeconds(1));
 builder.Services.AddSingleton(setup).AddDbContext<Store>(options => options.UseNpgsql(connection).UseOutbox());
 foreach (var name in new[] { setup.Queue, setup.SecondQueue }.OfType<string>())
 {
     AddQueue(name);
 }
+#if RELEASE_1_6_0 || RELEASE_1_7_0
 await builder.Build().RunAsync();
+#else
+builder.Services.AddHealthChecks().AddOutboxQueues("ready").AddOutboxQueuesLiveness("live");
+var host = builder.Build();
+await (setup.ListEvents ? Modes.ListEventsAsync(host, setup.Queue)
+    : setup.Probes ? Modes.RunWithProbesAsync(host)
+    : host.RunAsync());
+#endif
 
 #if RELEASE_1_6_0
 void AddQueue(string name) => builder.Services.AddOutboxQueue<Store, Handler>(name, setup.Concurrency);
@@ -34,6 +46,12 @@ void AddQueue(string name)
             queue.BatchSize = size;
             queue.IgnoreUnknownTypes = setup.Lenient;
             queue.On<Script>("run");
+#if !RELEASE_1_7_0
+            if (setup.Parcels)
+            {
+                queue.On<ParcelScript>("parcel", "run");
+            }
+#endif
         });
     }
     else
@@ -43,6 +61,12 @@ void AddQueue(string name)
             Configure(queue);
             queue.IgnoreUnknownTypes = setup.Lenient;
             queue.On<Script, Handler>("run");
+#if !RELEASE_1_7_0
+            if (setup.Parcels)
+            {
+                queue.On<ParcelScript, ParcelHandler>("parcel", "run");
+            }
+#endif
         });
     }
 }
@@ -60,5 +84,11 @@ void Configure(OutboxQueueOptions queue)
     {
         queue.ListenConnection = _ => new Npgsql.NpgsqlConnection($"{connection};Port={setup.Listen}");
     }
+#if !RELEASE_1_7_0
+    if (setup.Hooks)
+    {
+        Hooks.AddTo(queue);
+    }
+#endif
 }
 #endif

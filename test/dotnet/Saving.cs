@@ -113,6 +113,64 @@ public abstract class Saving(string database) : Edition(database)
         NpgsqlConnection.ClearPool((NpgsqlConnection)db.Database.GetDbConnection());
     }
 
+    [Fact]
+    public async Task ACommitWithoutAnAnswerIsNotRepeatedIfNoEventCanShowItsOutcome()
+    {
+        using var proxy = new CommitCutter(true);
+        await using var db = Connect(retry: true, port: proxy.Port);
+        AddOrder(db).Raise("placed", 0, new OutboxEventOptions { Id = Guid.NewGuid(), IgnoreDuplicate = true });
+
+        await Assert.ThrowsAsync<InvalidOperationException>(() => db.SaveChangesAsync());
+
+        Assert.Equal(1, await Orders(db).CountAsync());
+        Assert.Equal(["placed"], await EventTypes());
+        NpgsqlConnection.ClearPool((NpgsqlConnection)db.Database.GetDbConnection());
+    }
+
+    [Fact]
+    public async Task EachEventOfASaveHasItsOwnOptions()
+    {
+        await using var db = Connect();
+        var order = AddOrder(db);
+        var once = new OutboxEventOptions { Id = Guid.NewGuid(), IgnoreDuplicate = true, Priority = 5 };
+        order.Raise("plain", 0, null);
+        order.Raise("once", 0, once);
+        order.Raise("once", 0, once);
+        db.AddEvent(order, Name, "versioned", 0, new OutboxEventOptions { AggregateVersion = 7 });
+        await db.SaveChangesWithEventAsync(Name, "z", "alone", 0, null, default);
+
+        Assert.Equal(["plain 0", "once 5", "versioned 0 7", "alone 0"], await Query<string>($"""
+            SELECT concat_ws(' ', event_type, priority, aggregate_version) FROM outbox.events
+            WHERE aggregate_type = {Name} ORDER BY position
+            """));
+        Assert.Throws<PostgresException>(
+            () => db.SaveChangesWithEvent(Name, "z", "twice", 0, once with { IgnoreDuplicate = false }));
+    }
+
+    [Fact]
+    public async Task ATestListsTheEventsOfItsTransaction()
+    {
+        await using var db = Connect("postgres");
+        await db.SaveChangesWithEventAsync(Name, "a", "earlier", 0);
+        await Assert.ThrowsAsync<InvalidOperationException>(() => db.ListEnqueuedEventsAsync());
+
+        await using var transaction = await db.Database.BeginTransactionAsync();
+        await PlaceOrderAsync(db);
+        var placed = Assert.Single(await db.ListEnqueuedEventsAsync());
+        Assert.Equal(250, placed.Read<Placed>().Total);
+
+        Assert.Equal((Name, "placed", DateTimeOffset.UnixEpoch), (placed.AggregateType, placed.Type, placed.NotBefore));
+        await db.Database.ExecuteSqlAsync($"SELECT outbox.enqueue({Name}, 'a', 'jsonb', '[1]')");
+        await db.Database.ExecuteSqlAsync($"SELECT outbox.enqueue_bytes({Name}, 'a', 'bytes', '[2]')");
+        Assert.Equal([1, 2], (await db.ListEnqueuedEventsAsync()).Skip(1).Select(listed => listed.Read<int[]>()[0]));
+
+        Task PlaceOrderAsync(Shop db)
+        {
+            AddOrder(db).Raise("placed", new Placed(250), new OutboxEventOptions { NotBefore = DateTime.UnixEpoch });
+            return db.SaveChangesAsync();
+        }
+    }
+
     [Theory, InlineData(false), InlineData(true)]
     public async Task ARefusedEventTakesItsRowAlong(bool sync)
     {
@@ -304,4 +362,6 @@ public abstract class Saving(string database) : Edition(database)
             $"SELECT pid FROM pg_stat_activity WHERE usename = 'producer' AND wait_event_type = 'Lock'");
         return blocked.Count == sessions;
     });
+
+    private sealed record Placed(int Total);
 }

@@ -1,3 +1,4 @@
+using System.Runtime.CompilerServices;
 using System.Text.Json;
 using PgOutbox;
 
@@ -18,5 +19,20 @@ public static class Producer
     public static void Raise(
         this IAggregate aggregate, string eventType, object payload, IDictionary<string, string>? headers = null,
         string? aggregateId = null) =>
-        RaisedEvents.Add(aggregate, new RaisedEvent(aggregate.AggregateType, aggregateId, eventType, payload, headers));
+        aggregate.Raise(eventType, payload, new OutboxEventOptions { Headers = headers }, aggregateId);
+
+    /// <summary>Adds an event with options to the next save of a context that tracks this aggregate.</summary>
+    /// <param name="aggregate">The entity, which need not be tracked yet.</param>
+    /// <param name="eventType">What has happened, such as "paid".</param>
+    /// <param name="payload">The body. It is serialized now, with <see cref="Json"/>.</param>
+    /// <param name="options">The event's id, headers, delay and so on.</param>
+    /// <param name="aggregateId">Replaces the entity's key, as when a line raises an event of its order.</param>
+    [OverloadResolutionPriority(-1)] // A call that passes null as its headers must still compile.
+    public static void Raise(
+        this IAggregate aggregate, string eventType, object payload, OutboxEventOptions options,
+        string? aggregateId = null)
+    {
+        ArgumentNullException.ThrowIfNull(options);
+        RaisedEvents.Add(aggregate, new RaisedEvent(aggregate.AggregateType, aggregateId, eventType, payload, options));
+    }
 }

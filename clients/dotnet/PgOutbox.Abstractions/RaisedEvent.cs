@@ -6,8 +6,9 @@ namespace PgOutbox;
 
 // An event that is not saved yet. Its payload and trace are those of the moment at which it was raised.
 internal sealed class RaisedEvent(
-    string aggregateType, string? aggregateId, string type, object payload, IDictionary<string, string>? headers)
+    string aggregateType, string? aggregateId, string type, object payload, OutboxEventOptions options)
 {
+    private static readonly OutboxEventOptions Defaults = new();
     private static long lastNumber;
 
     public string AggregateType => aggregateType;
@@ -17,8 +18,14 @@ internal sealed class RaisedEvent(
 
     public string Type => type;
     public string Payload { get; } = JsonSerializer.Serialize(payload, Producer.Json);
-    public string? Headers { get; } = SerializeWithTrace(headers);
-    public Guid Id { get; } = Guid.CreateVersion7();
+    public string? Headers { get; } = SerializeWithTrace(options.Headers);
+    public Guid Id { get; } = options.Id ?? Guid.CreateVersion7();
+    public OutboxEventOptions Options => options;
+
+    // Whether it has an option other than its id and its headers.
+    public bool HasRareOptions => options with { Id = null, Headers = null } != Defaults;
+
+    public bool IgnoresDuplicate => options is { IgnoreDuplicate: true, Id: not null };
 
     // This orders the events of one aggregate, whichever entities have them.
     public long Number { get; } = Interlocked.Increment(ref lastNumber);

@@ -1,3 +1,4 @@
+using System.Runtime.CompilerServices;
 using System.Text.Json;
 
 namespace PgOutbox;
@@ -6,7 +7,7 @@ namespace PgOutbox;
 /// <typeparam name="TPayload">The type of the payloads, or their common base type.</typeparam>
 public sealed class OutboxBatchQueueBuilder<TPayload> : OutboxQueueOptions
 {
-    private readonly Dictionary<string, Func<QueueMessage, TPayload>> readers = [];
+    private readonly Routes<Func<QueueMessage, TPayload>> readers = new();
 
     internal OutboxBatchQueueBuilder()
     {
@@ -20,7 +21,7 @@ public sealed class OutboxBatchQueueBuilder<TPayload> : OutboxQueueOptions
     /// <summary>Whether an event of another type is dropped. By default it fails, and is finally parked.</summary>
     public bool IgnoreUnknownTypes { get; set; }
 
-    internal bool HasEventTypes => readers.Count > 0;
+    internal bool HasEventTypes => !readers.IsEmpty;
 
     /// <summary>Names an event type that the handler gets.</summary>
     /// <typeparam name="TEvent">The type into which the event's JSON is read.</typeparam>
@@ -29,25 +30,36 @@ public sealed class OutboxBatchQueueBuilder<TPayload> : OutboxQueueOptions
     /// <exception cref="InvalidOperationException">The event type is named already.</exception>
     public OutboxBatchQueueBuilder<TPayload> On<TEvent>(string eventType, JsonSerializerOptions? json = null)
         where TEvent : TPayload =>
-        readers.TryAdd(eventType, message => message.Read<TEvent>(json))
-            ? this
-            : throw new InvalidOperationException($"The event type \"{eventType}\" is named already.");
+        Add(aggregateType: null, eventType, message => message.Read<TEvent>(json));
 
-    internal List<QueueBatchItem<TPayload>> Read(IReadOnlyList<QueueMessage> messages)
+    /// <summary>Names an event type of one aggregate type. This wins over the same event type for any.</summary>
+    /// <typeparam name="TEvent">The type into which the event's JSON is read.</typeparam>
+    /// <param name="aggregateType">The aggregate type that the producer has named, such as "parcel".</param>
+    /// <param name="eventType">The type that the producer has named, such as "cancelled".</param>
+    /// <param name="json">Replaces the default of <see cref="QueueMessage.Read"/>.</param>
+    /// <exception cref="InvalidOperationException">This pair of types is named already.</exception>
+    [OverloadResolutionPriority(-1)]
+    public OutboxBatchQueueBuilder<TPayload> On<TEvent>(
+        string aggregateType, string eventType, JsonSerializerOptions? json = null)
+        where TEvent : TPayload
     {
-        List<QueueBatchItem<TPayload>> batch = new(messages.Count);
-        foreach (var message in messages)
-        {
-            if (readers.TryGetValue(message.Type, out var read))
-            {
-                batch.Add(new(read(message), message));
-            }
-            else if (!IgnoreUnknownTypes)
-            {
-                throw new InvalidOperationException(
-                    $"The event type \"{message.Type}\" is unknown. Name it with On(), or set IgnoreUnknownTypes.");
-            }
-        }
-        return batch;
+        ArgumentNullException.ThrowIfNull(aggregateType);
+        return Add(aggregateType, eventType, message => message.Read<TEvent>(json));
     }
+
+    internal bool Ignores(QueueMessage message) => IgnoreUnknownTypes && readers.Find(message) is null;
+
+    internal QueueBatchItem<TPayload> Read(QueueMessage message)
+    {
+        var read = readers.Find(message) ?? throw new InvalidOperationException(
+            $"{Routes.Describe(message.AggregateType, message.Type)} is unknown. " +
+            "Name it with On(), or set IgnoreUnknownTypes.");
+        return new(read(message), message);
+    }
+
+    private OutboxBatchQueueBuilder<TPayload> Add(
+        string? aggregateType, string eventType, Func<QueueMessage, TPayload> read) =>
+        readers.TryAdd(aggregateType, eventType, read)
+            ? this
+            : throw new InvalidOperationException($"{Routes.Describe(aggregateType, eventType)} is named already.");
 }

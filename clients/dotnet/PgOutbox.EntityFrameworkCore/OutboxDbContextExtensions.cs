@@ -1,3 +1,4 @@
+using System.Runtime.CompilerServices;
 using Microsoft.EntityFrameworkCore;
 using Microsoft.EntityFrameworkCore.Infrastructure;
 using Microsoft.EntityFrameworkCore.Storage;
@@ -32,13 +33,29 @@ public static class OutboxDbContextExtensions
     /// <param name="aggregateId">Replaces the entity's key, as when an order's event is added to its line.</param>
     public static void AddEvent(
         this DbContext db, object entity, string aggregateType, string eventType, object payload,
-        IDictionary<string, string>? headers = null, string? aggregateId = null)
+        IDictionary<string, string>? headers = null, string? aggregateId = null) =>
+        db.AddEvent(
+            entity, aggregateType, eventType, payload, new OutboxEventOptions { Headers = headers }, aggregateId);
+
+    /// <summary>Adds an event with options to the next save that tracks the entity.</summary>
+    /// <param name="db">The context, which must track the entity already.</param>
+    /// <param name="entity">Any entity. Its primary key is the aggregate's id, unless you name another.</param>
+    /// <param name="aggregateType">The name in the event's subject, such as "order".</param>
+    /// <param name="eventType">What has happened, such as "paid".</param>
+    /// <param name="payload">The body. It is serialized now, with <see cref="Producer.Json"/>.</param>
+    /// <param name="options">The event's id, headers, delay and so on.</param>
+    /// <param name="aggregateId">Replaces the entity's key, as when an order's event is added to its line.</param>
+    [OverloadResolutionPriority(-1)] // A call that passes null as its headers must still compile.
+    public static void AddEvent(
+        this DbContext db, object entity, string aggregateType, string eventType, object payload,
+        OutboxEventOptions options, string? aggregateId = null)
     {
+        ArgumentNullException.ThrowIfNull(options);
         if (db.Entry(entity).State == EntityState.Detached)
         {
             throw new InvalidOperationException("The entity is not tracked. Call Add() or Attach() before AddEvent().");
         }
-        RaisedEvents.Add(entity, new RaisedEvent(aggregateType, aggregateId, eventType, payload, headers));
+        RaisedEvents.Add(entity, new RaisedEvent(aggregateType, aggregateId, eventType, payload, options));
         SaverOrComplaint(db)?.LateEvents.Watch(entity);
     }
 
@@ -55,22 +72,61 @@ public static class OutboxDbContextExtensions
     /// <returns>What SaveChanges() returns.</returns>
     public static int SaveChangesWithEvent(
         this DbContext db, string aggregateType, string aggregateId, string eventType, object payload,
-        IDictionary<string, string>? headers = null)
+        IDictionary<string, string>? headers = null) =>
+        db.SaveChangesWithEvent(
+            aggregateType, aggregateId, eventType, payload, new OutboxEventOptions { Headers = headers });
+
+    /// <summary>
+    /// Saves the context's changes and events, and with them an event that has options and no entity.
+    /// If the save fails, the context does not keep that event.
+    /// </summary>
+    /// <param name="db">The context.</param>
+    /// <param name="aggregateType">The name in the event's subject, such as "report".</param>
+    /// <param name="aggregateId">Events with the same aggregate type and id keep their order.</param>
+    /// <param name="eventType">What has happened, such as "requested".</param>
+    /// <param name="payload">The body. It is serialized with <see cref="Producer.Json"/>.</param>
+    /// <param name="options">The event's id, headers, delay and so on.</param>
+    /// <returns>What SaveChanges() returns.</returns>
+    [OverloadResolutionPriority(-1)]
+    public static int SaveChangesWithEvent(
+        this DbContext db, string aggregateType, string aggregateId, string eventType, object payload,
+        OutboxEventOptions options)
     {
         ArgumentNullException.ThrowIfNull(aggregateId);
-        using var offer = Offer(db, new RaisedEvent(aggregateType, aggregateId, eventType, payload, headers));
+        ArgumentNullException.ThrowIfNull(options);
+        using var offer = Offer(db, new RaisedEvent(aggregateType, aggregateId, eventType, payload, options));
         return db.SaveChanges();
     }
 
-    /// <inheritdoc cref="SaveChangesWithEvent"/>
+    /// <inheritdoc cref="SaveChangesWithEvent(DbContext, string, string, string, object, IDictionary{string,string})"/>
+    public static Task<int> SaveChangesWithEventAsync(
+        this DbContext db, string aggregateType, string aggregateId, string eventType, object payload,
+        IDictionary<string, string>? headers = null, CancellationToken cancellationToken = default) =>
+        db.SaveChangesWithEventAsync(aggregateType, aggregateId, eventType, payload,
+            new OutboxEventOptions { Headers = headers }, cancellationToken);
+
+    /// <inheritdoc cref="SaveChangesWithEvent(DbContext, string, string, string, object, OutboxEventOptions)"/>
+    [OverloadResolutionPriority(-1)]
     public static async Task<int> SaveChangesWithEventAsync(
         this DbContext db, string aggregateType, string aggregateId, string eventType, object payload,
-        IDictionary<string, string>? headers = null, CancellationToken cancellationToken = default)
+        OutboxEventOptions options, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(aggregateId);
-        using var offer = Offer(db, new RaisedEvent(aggregateType, aggregateId, eventType, payload, headers));
+        ArgumentNullException.ThrowIfNull(options);
+        using var offer = Offer(db, new RaisedEvent(aggregateType, aggregateId, eventType, payload, options));
         return await db.SaveChangesAsync(cancellationToken).ConfigureAwait(false);
     }
+
+    /// <summary>
+    /// For tests: returns the events that were saved since the context's transaction began, in order. That includes
+    /// those that another session has committed meanwhile.
+    /// </summary>
+    /// <param name="db">A context in a transaction. Its role needs outbox.grant_reader().</param>
+    /// <param name="cancellationToken">Cancels the query.</param>
+    /// <exception cref="InvalidOperationException">There is no transaction, or the role is no reader.</exception>
+    public static Task<IReadOnlyList<EnqueuedEvent>> ListEnqueuedEventsAsync(
+        this DbContext db, CancellationToken cancellationToken = default) =>
+        EventListing.ListAsync(db.Database, cancellationToken);
 
     private static IDisposable? Offer(DbContext db, RaisedEvent raised)
     {

@@ -65,6 +65,7 @@ public static class QueueExtensions
         return Add(services, new(queue, builder, typeof(TContext), services, builder.DispatchAsync)
         {
             HasEventTypes = builder.HasEventTypes,
+            Ignores = builder.Ignores,
         });
     }
 
@@ -93,12 +94,15 @@ public static class QueueExtensions
         {
             BatchSize = builder.BatchSize,
             HasEventTypes = builder.HasEventTypes,
+            Ignores = builder.Ignores,
         });
 
-        Task Handle(QueueConnection connection, IReadOnlyList<QueueMessage> messages, CancellationToken token) =>
-            builder.Read(messages) is [_, ..] batch
-                ? connection.Services.GetRequiredService<THandler>().HandleAsync((TContext)connection.Db, batch, token)
-                : Task.CompletedTask;
+        Task Handle(QueueConnection connection, IReadOnlyList<QueueMessage> messages, CancellationToken token)
+        {
+            var batch = messages.Select(builder.Read).ToList();
+            return connection.Services.GetRequiredService<THandler>()
+                .HandleAsync((TContext)connection.Db, batch, token);
+        }
     }
 
     /// <summary>
@@ -115,6 +119,18 @@ public static class QueueExtensions
     }
 
     /// <summary>
+    /// Adds the check "outbox_queues_live". It is healthy while the workers of this process run, even if the database
+    /// is away or all handlers are busy. It is unhealthy before their start and after their stop.
+    /// </summary>
+    /// <param name="checks">The result of AddHealthChecks().</param>
+    /// <param name="tags">The tags by which an endpoint selects the check.</param>
+    public static IHealthChecksBuilder AddOutboxQueuesLiveness(this IHealthChecksBuilder checks, params string[] tags)
+    {
+        checks.Services.TryAddSingleton<QueueService>();
+        return checks.AddCheck<QueueLivenessCheck>("outbox_queues_live", failureStatus: null, tags);
+    }
+
+    /// <summary>
     /// For tests: the host handles no queue in the background, and leaves all messages to
     /// <see cref="HandleDueMessagesAsync"/>.
     /// </summary>
@@ -125,6 +141,7 @@ public static class QueueExtensions
     /// <summary>
     /// For tests: handles the due messages or batches of a queue one after another, and returns the number of messages.
     /// If a message fails, its attempt is recorded as failed, and this call throws the handler's exception.
+    /// It also records and throws a <see cref="SnoozeException"/>.
     /// </summary>
     /// <param name="services">The services of a host with <see cref="DisableOutboxQueueWorkers"/>.</param>
     /// <param name="queue">The name that AddOutboxQueue() was given.</param>
@@ -149,9 +166,10 @@ public static class QueueExtensions
         log.UselessSettings(definition);
         await using var control = new ControlConnection(definition, scopes);
         var receiver = new QueueReceiver(definition, control, log, isTest: true);
-        var slot = new Slot(definition, scopes, control, new GiveBacks(receiver, log, poller: null), log, isTest: true);
+        var giveBacks = new GiveBacks(receiver, log, poller: null);
+        var slot = new Slot(definition, scopes, control, giveBacks, log, new(TimeProvider.System), isTest: true);
         var handled = 0;
-        while (await receiver.ReceiveAsync(slots: 1, cancellationToken) is [var batch])
+        while (await receiver.ReceiveAsync(slots: 1, singly: false, cancellationToken) is [var batch])
         {
             await slot.HandleAsync(batch, cancellationToken, cancellationToken);
             handled += batch.Handled;
@@ -179,6 +197,7 @@ public static class QueueExtensions
                 "Give each handler its own queue.");
         }
         services.AddSingleton(definition);
+        options.MiddlewareTypes.ForEach(services.TryAddScoped);
         services.TryAddScoped<ScopedMessage>();
         services.TryAddScoped<DisposalStop>();
         services.TryAddScoped(provider => provider.GetRequiredService<ScopedMessage>().Message);

@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using System.Text.Json;
 using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Hosting;
 using PgOutbox;
@@ -8,11 +9,15 @@ namespace Recipes.Queues;
 // What the libraries' suite cannot see of a batch handler: its types, and the call for tests.
 public sealed class Batching() : QueueTest("extension")
 {
+    private int deadlocks;
+
     private abstract record Change;
 
     private sealed record Paid(decimal Amount) : Change;
 
     private sealed record Cancelled(string Reason) : Change;
+
+    private sealed record Returned(string Depot) : Change;
 
     [Fact]
     public async Task TheCallForTestsGivesABatchHandlerTypedPayloads()
@@ -43,6 +48,90 @@ public sealed class Batching() : QueueTest("extension")
     }
 
     [Fact]
+    public async Task TheMoreExactRegistrationChoosesThePayloadsClass()
+    {
+        await using var services = NewServices(queue =>
+        {
+            queue.On<Cancelled>("cancelled").On<Returned>("parcel", "cancelled");
+            Assert.Throws<InvalidOperationException>(() => queue.On<Paid>("parcel", "cancelled"));
+            // This call of 1.7.0 passes no JSON options, and names no second type.
+            queue.On<Paid>("paid", null);
+        });
+        await Put("a", "cancelled", """{"reason": "late"}""");
+        await Sql($$"""SELECT outbox.put_message('{{Name}}', 'parcel', 'a', 'cancelled', '{"depot": "north"}')""");
+
+        await services.HandleDueMessagesAsync(Name);
+
+        Assert.Equal(["Cancelled { Reason = late }, Returned { Depot = north }"], await Effects());
+    }
+
+    [Fact]
+    public async Task OnlyTheMessageWithABadPayloadPaysAndItsErrorNamesTheField()
+    {
+        await using var services = NewServices(queue => queue.On<Paid>("paid"));
+        await Put("a", "paid", """{"amount": 5}""");
+        await Put("b", "paid", """{"amount": "many"}""");
+
+        await Assert.ThrowsAsync<JsonException>(() => services.HandleDueMessagesAsync(Name));
+
+        Assert.Equal(["Paid { Amount = 5 }"], await Effects());
+        Assert.Equal(["1 true"], await Stored("attempts || ' ' || (last_error LIKE '%$.amount%')"));
+    }
+
+    [Fact]
+    public async Task OnlyAThousandIgnoredTypesAreRemembered()
+    {
+        await using var services = NewServices(queue => queue.On<Paid>("paid").IgnoreUnknownTypes = true);
+        await Sql($"SELECT outbox.put_message('{Name}', 'order', 'a', 't' || n, '0') FROM generate_series(1, 1010) n");
+
+        Assert.Equal(1010, await services.HandleDueMessagesAsync(Name));
+
+        Assert.Equal(1000, Complaints.Count());
+    }
+
+    [Fact]
+    public async Task ThePauseAfterADeadlockDoublesWhileDeadlocksRecur()
+    {
+        var clock = new Clock();
+        var builder = Host.CreateEmptyApplicationBuilder(settings: null);
+        RecordLog(builder.Logging);
+        builder.Services.AddSingleton(this).AddSingleton<TimeProvider>(clock)
+            .AddDbContext<Depot>(options => Configure(options))
+            .AddOutboxBatchQueue<Depot, int, Deadlocker>(Name, queue => queue.On<int>("paid"));
+        using var host = builder.Build();
+        await host.StartAsync();
+
+        Assert.True(await TriesABatchAfter(seconds: 0));
+        foreach (var pause in (int[])[30, 60, 120, 240, 480, 600, 600])
+        {
+            Assert.False(await TriesABatchAfter(pause - 1));
+            Assert.True(await TriesABatchAfter(seconds: 1));
+        }
+        // A whole pause without a deadlock resets its length.
+        Assert.True(await TriesABatchAfter(seconds: 1201));
+        Assert.True(await TriesABatchAfter(seconds: 30));
+        await host.StopAsync();
+        Assert.Single(Complaints, line => line.Text.Contains("sort", StringComparison.Ordinal));
+
+        async Task<bool> TriesABatchAfter(int seconds)
+        {
+            // The worker may have chosen its next receive() already, so one message passes first.
+            clock.Advance(TimeSpan.FromSeconds(seconds));
+            await HandleInBackground(messages: 1);
+            var before = deadlocks;
+            await HandleInBackground(messages: 2);
+            return deadlocks > before;
+        }
+
+        async Task HandleInBackground(int messages)
+        {
+            await Sql($"SELECT outbox.put_message('{Name}', 'order', n::text, 'paid', '0') " +
+                $"FROM generate_series(1, {messages}) n");
+            await WaitUntil(async () => await Stored("id") is []);
+        }
+    }
+
+    [Fact]
     public async Task EachHalfOfABatchGetsFreshPayloadsBytesAndHeaders()
     {
         await using var services = new ServiceCollection()
@@ -61,6 +150,13 @@ public sealed class Batching() : QueueTest("extension")
     private Task<List<string>> Put(string aggregate, string type, string json) =>
         Sql($"SELECT outbox.put_message('{Name}', 'order', '{aggregate}', '{type}', '{json}')");
 
+    private ServiceProvider NewServices(Action<OutboxBatchQueueBuilder<Change>> configure) => new ServiceCollection()
+        .AddLogging(RecordLog)
+        .AddSingleton(this)
+        .AddDbContext<Depot>(options => Configure(options))
+        .AddOutboxBatchQueue<Depot, Change, ChangesHandler>(Name, configure)
+        .BuildServiceProvider();
+
     private IHost NewHost(string queueName)
     {
         var builder = Host.CreateEmptyApplicationBuilder(settings: null);
@@ -72,6 +168,19 @@ public sealed class Batching() : QueueTest("extension")
             queue.On<Paid>("paid").On<Cancelled>("cancelled");
         });
         return builder.Build();
+    }
+
+    private sealed class Deadlocker(Batching test) : IQueueBatchHandler<Depot, int>
+    {
+        public async Task HandleAsync(
+            Depot db, IReadOnlyList<QueueBatchItem<int>> batch, CancellationToken cancellationToken)
+        {
+            if (batch.Count > 1)
+            {
+                Interlocked.Increment(ref test.deadlocks);
+                await db.Database.ExecuteSqlRawAsync("DO 'BEGIN RAISE deadlock_detected; END'", cancellationToken);
+            }
+        }
     }
 
     // It changes all that it can reach, and then fails unless its message is alone.

@@ -1,5 +1,6 @@
 using System.Data.Common;
 using System.Diagnostics;
+using System.Net;
 using System.Text;
 using System.Text.Json;
 using System.Text.Json.Serialization;
@@ -196,6 +197,64 @@ public abstract class Handling(string database) : QueueTest(database)
     }
 
     [Fact]
+    public async Task AHandlerSnoozesWhileItsPartnerIsAway()
+    {
+        using var response = new HttpResponseMessage(HttpStatusCode.ServiceUnavailable);
+        await Put("a/1");
+
+        await Assert.ThrowsAsync<SnoozeException>(() => HandleDue((db, message, token) =>
+        {
+            if (response.StatusCode == HttpStatusCode.ServiceUnavailable)
+            {
+                throw new SnoozeException(TimeSpan.FromMinutes(1));
+            }
+            return Record(db, message, token);
+        }));
+
+        Assert.Equal(0, await HandleDue(Record));
+    }
+
+    [Theory, InlineData(0), InlineData(360)]
+    public async Task TheCallForTestsRecordsAndThrowsASnooze(int days)
+    {
+        await Put("a/1");
+
+        await Assert.ThrowsAsync<SnoozeException>(() => HandleDue((db, _, _) =>
+        {
+            Add(db, "lost");
+            throw new SnoozeException(TimeSpan.FromDays(days));
+        }));
+
+        Assert.Equal(["0 false true"], await Stored("attempts || ' ' || leased || ' ' || (failed_at IS NOT NULL)"));
+        Assert.Empty(await Effects());
+        Assert.Empty(Complaints);
+    }
+
+    [Fact]
+    public async Task ARoleThatMayNotCallSnoozeMessageStillWaits()
+    {
+        await Put("a/1");
+        await Sql("REVOKE EXECUTE ON FUNCTION outbox.snooze_message FROM app");
+        try
+        {
+            await Assert.ThrowsAsync<SnoozeException>(
+                () => HandleDue((_, _, _) => throw new SnoozeException(TimeSpan.FromMinutes(1))));
+        }
+        finally
+        {
+            await Sql("SELECT outbox.grant_consumer('app')");
+        }
+
+        Assert.Equal(["0 false true"], await Stored("attempts || ' ' || leased || ' ' || (due_at > now())"));
+        Assert.Empty(Complaints);
+    }
+
+    [Fact]
+    public void ANegativeOrEndlessSnoozeIsRefused() => Assert.All(
+        [TimeSpan.FromTicks(-1), Timeout.InfiniteTimeSpan, TimeSpan.FromDays(361), TimeSpan.MaxValue],
+        delay => Assert.Throws<ArgumentOutOfRangeException>(() => new SnoozeException(delay)));
+
+    [Fact]
     public async Task AnEventWithADerivedIdIsNotRepeated()
     {
         var id = Guid.NewGuid();
@@ -216,13 +275,10 @@ public abstract class Handling(string database) : QueueTest(database)
 
         static async Task IssueAsync(Depot db, QueueMessage message, CancellationToken cancellationToken)
         {
-            var payload = JsonSerializer.Serialize(new { Total = 250 }, Producer.Json);
-            // Save earlier events first. Give each further event another id, or it is dropped.
+            var invoice = db.Add(new Parcel { Test = "invoice", Text = "" }).Entity;
+            var options = new OutboxEventOptions { Id = message.DeriveId("billing issued"), IgnoreDuplicate = true };
+            db.AddEvent(invoice, "invoice", "issued", new { Total = 250 }, options, message.AggregateId);
             await db.SaveChangesAsync(cancellationToken);
-            await db.Database.ExecuteSqlAsync($"""
-                SELECT outbox.enqueue('invoice', {message.AggregateId}, 'issued', {payload}::jsonb,
-                    event_id => md5('billing issued ' || {message.Id})::uuid, on_conflict => 'return')
-                """, cancellationToken);
         }
     }
 

@@ -23,6 +23,28 @@ public sealed class Reading() : QueueTest("extension")
     }
 
     [Fact]
+    public async Task AnAggregateTypeCanHaveItsOwnHandlerAndClass()
+    {
+        await using var services = new ServiceCollection()
+            .AddSingleton(this)
+            .AddDbContext<Depot>(options => Configure(options))
+            .AddOutboxQueue<Depot>(Name, queue =>
+            {
+                queue.On<Cancelled, OrderHandler>("cancelled");
+                queue.On<Returned, ParcelHandler>("parcel", "cancelled");
+                Assert.Throws<InvalidOperationException>(
+                    () => queue.On<Returned, ParcelHandler>("parcel", "cancelled"));
+            })
+            .BuildServiceProvider();
+        await Sql($"SELECT outbox.put_message('{Name}', type, 'a', 'cancelled', '{{}}') " +
+            "FROM unnest('{order, parcel}'::text[]) type");
+
+        await services.HandleDueMessagesAsync(Name);
+
+        Assert.Equal(["Cancelled { }", "Returned { }"], await Effects());
+    }
+
+    [Fact]
     public async Task TheRightOptionsMakeThatPayloadFit()
     {
         await PutPayloads(Stranger);
@@ -111,11 +133,19 @@ public sealed class Reading() : QueueTest("extension")
         await services.HandleDueMessagesAsync(Name);
     }
 
-    private sealed class Printer<T>(Reading test) : IQueueHandler<Depot, T>
+    private class Printer<T>(Reading test) : IQueueHandler<Depot, T>
     {
         public Task HandleAsync(Depot db, T payload, QueueMessage message, CancellationToken cancellationToken) =>
             Task.FromResult(test.Add(db, $"{payload}"));
     }
+
+    private sealed class OrderHandler(Reading test) : Printer<Cancelled>(test);
+
+    private sealed class ParcelHandler(Reading test) : Printer<Returned>(test);
+
+    private sealed record Cancelled;
+
+    private sealed record Returned;
 
     private sealed record Priced
     {

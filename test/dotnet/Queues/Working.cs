@@ -45,6 +45,38 @@ public abstract class Working(string database) : QueueTest(database)
     }
 
     [Fact]
+    public async Task AWorkerWhoseHandlersAreAllBusyIsAliveUntilItsStop()
+    {
+        await Put("a/1");
+        var host = await Start(Hold, concurrency: 1, AddProbes);
+        var checks = host.Services.GetRequiredService<HealthCheckService>();
+        await WaitUntil(() => begun.Count == 1);
+
+        Assert.Equal(HealthStatus.Healthy, await Liveness());
+        release.SetResult();
+        await host.StopAsync();
+        Assert.Equal(HealthStatus.Unhealthy, await Liveness());
+
+        static void AddProbes(IServiceCollection services)
+        {
+            services.AddHealthChecks().AddOutboxQueuesLiveness("live");
+        }
+
+        async Task<HealthStatus> Liveness() =>
+            (await checks.CheckHealthAsync(check => check.Tags.Contains("live"))).Status;
+    }
+
+    [Fact]
+    public async Task AProgramGetsNoLivenessCheckUnasked()
+    {
+        var host = await Start(Record);
+
+        var report = await host.Services.GetRequiredService<HealthCheckService>().CheckHealthAsync();
+
+        Assert.Equal(["outbox_queues"], report.Entries.Keys);
+    }
+
+    [Fact]
     public async Task ARetryThatCutsAReceiveShortWaitsForNoHandler()
     {
         Options = options => (options.Listen, options.PollInterval) = (false, TimeSpan.FromHours(1));
@@ -220,7 +252,9 @@ public abstract class Working(string database) : QueueTest(database)
 
         Assert.Equal(1, await services.HandleDueMessagesAsync(Name));
 
-        Assert.Contains("On()", Assert.Single(Complaints).Text);
+        Assert.Collection(Complaints,
+            warning => Assert.Contains("On()", warning.Text),
+            warning => Assert.Contains("the event is ignored", warning.Text));
     }
 
     [Fact]
@@ -295,17 +329,6 @@ public abstract class Working(string database) : QueueTest(database)
         begun.Enqueue(token);
         await release.Task.WaitAsync(token);
         await Record(db, message, token);
-    }
-
-    private sealed class Clock : TimeProvider
-    {
-        private long now;
-
-        public override long TimestampFrequency => TimeSpan.TicksPerSecond;
-
-        public override long GetTimestamp() => Interlocked.Read(ref now);
-
-        public void Advance(TimeSpan time) => Interlocked.Add(ref now, time.Ticks);
     }
 }
 

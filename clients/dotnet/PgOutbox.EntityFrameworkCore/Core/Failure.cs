@@ -1,4 +1,5 @@
 using System.Text;
+using Npgsql;
 
 namespace PgOutbox;
 
@@ -14,7 +15,8 @@ internal sealed class Failure
 
     public Failure(Exception error)
     {
-        var steering = WithCauses(error).FirstOrDefault(cause => cause is ParkException or RetryAfterException);
+        var steering = WithCauses(error)
+            .FirstOrDefault(cause => cause is ParkException or RetryAfterException or SnoozeException);
         var innermost = WithCauses(steering ?? error).First(cause => cause.InnerException is null);
         try
         {
@@ -35,6 +37,9 @@ internal sealed class Failure
         {
             RetryAfter = TimeSpan.FromTicks(Math.Clamp(retry.Delay.Ticks, 0, LongestWait.Ticks));
         }
+        Snooze = (steering as SnoozeException)?.Delay;
+        IsDeadlock = WithCauses(error)
+            .Any(cause => cause is PostgresException { SqlState: PostgresErrorCodes.DeadlockDetected });
     }
 
     public Exception Error { get; }
@@ -52,6 +57,11 @@ internal sealed class Failure
     public bool Parks { get; }
 
     public TimeSpan? RetryAfter { get; }
+
+    // If this is set, the attempt does not count as failed.
+    public TimeSpan? Snooze { get; }
+
+    public bool IsDeadlock { get; }
 
     // Each error comes before those that it wraps.
     private static IEnumerable<Exception> WithCauses(Exception error) => error switch

@@ -1,3 +1,4 @@
+using Microsoft.Extensions.DependencyInjection;
 using Npgsql;
 
 namespace PgOutbox;
@@ -50,4 +51,25 @@ public class OutboxQueueOptions
     /// copies those of the context, unless they lead to a pooler, or the role or the database has a connection limit.
     /// </summary>
     public Func<IServiceProvider, NpgsqlConnection>? ListenConnection { get; set; }
+
+    internal List<Func<QueueMiddlewareContext, Func<Task>, Task>> Middleware { get; } = [];
+
+    internal List<Type> MiddlewareTypes { get; } = [];
+
+    /// <summary>Adds middleware around each handler, inside its transaction. The first one is the outermost.</summary>
+    /// <param name="middleware">A delegate that acts like <see cref="IQueueMiddleware.InvokeAsync"/>.</param>
+    public OutboxQueueOptions Use(Func<QueueMiddlewareContext, Func<Task>, Task> middleware)
+    {
+        ArgumentNullException.ThrowIfNull(middleware);
+        Middleware.Add(middleware);
+        return this;
+    }
+
+    /// <summary>Adds middleware around each handler, inside its transaction. The first one is the outermost.</summary>
+    /// <typeparam name="TMiddleware">It is added as a scoped service, unless it is a service already.</typeparam>
+    public OutboxQueueOptions Use<TMiddleware>() where TMiddleware : class, IQueueMiddleware
+    {
+        MiddlewareTypes.Add(typeof(TMiddleware));
+        return Use((context, next) => context.Services.GetRequiredService<TMiddleware>().InvokeAsync(context, next));
+    }
 }

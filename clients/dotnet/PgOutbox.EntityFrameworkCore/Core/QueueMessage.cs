@@ -1,4 +1,7 @@
 using System.Collections.ObjectModel;
+using System.Diagnostics.CodeAnalysis;
+using System.Security.Cryptography;
+using System.Text;
 using System.Text.Json;
 
 namespace PgOutbox;
@@ -44,6 +47,18 @@ public sealed record QueueMessage
     /// has a member without a default or a "?".
     /// </exception>
     public T Read<T>(JsonSerializerOptions? options = null) => Payloads.Read<T>(Payload.Span, options);
+
+    /// <summary>
+    /// Returns the id for an event that this message's handler enqueues. It is the same in each attempt, and equals
+    /// SQL's <c>md5(label || ' ' || event_id)::uuid</c>.
+    /// </summary>
+    /// <param name="label">Tells the event from all others that this one causes, such as "billing issued".</param>
+    [SuppressMessage("Security", "CA5351", Justification = "The hash only names an event, and must equal SQL's.")]
+    public Guid DeriveId(string label)
+    {
+        ArgumentNullException.ThrowIfNull(label);
+        return new Guid(MD5.HashData(Encoding.UTF8.GetBytes($"{label} {Id}")), bigEndian: true);
+    }
 
     // A handler can change the bytes and the headers through a cast.
     internal QueueMessage Copy() =>

@@ -11,13 +11,33 @@ internal static class Sql
             unnest(@payloads), unnest(@headers)::jsonb, event_id => unnest(@event_ids))
         """;
 
+    // Most events have none of these options, and need not pay for their parameters.
+    public const string EnqueueWithOptions = """
+        SELECT outbox.enqueue_text(unnest(@aggregate_types), unnest(@aggregate_ids), unnest(@event_types),
+            unnest(@payloads), unnest(@headers)::jsonb, event_id => unnest(@event_ids), subject => unnest(@subjects),
+            occurred_at => unnest(@occurred_at), priority => unnest(@priorities), not_before => unnest(@not_before),
+            content_type => unnest(@content_types), dataschema => unnest(@dataschemas),
+            aggregate_version => unnest(@aggregate_versions), on_conflict => unnest(@on_conflict))
+        """;
+
     // These are SQL, because EF Core has no savepoints in a TransactionScope.
     public const string Savepoint = "SAVEPOINT outbox_save; SELECT pg_current_xact_id()::text";
-    public const string EnqueueAndRelease = $"{Enqueue}; RELEASE outbox_save";
+    public const string ReleaseSavepoint = "RELEASE outbox_save";
     public const string RollBackToSavepoint = "ROLLBACK TO outbox_save; RELEASE outbox_save";
 
     // EF Core puts its own parameter in place of {0}.
     public const string OutcomesOfSaves = "SELECT pg_xact_status(unnest({0})::xid8)";
+
+    // The statements with which a test lists its events.
+
+    public const string CanReadEvents = "SELECT has_table_privilege('outbox.events', 'SELECT')";
+
+    public const string EnqueuedEvents = """
+        SELECT event_id, coalesce(event_type, ''), coalesce(aggregate_type, ''), coalesce(aggregate_id, ''),
+               coalesce(headers::text, '{}'),
+               coalesce(convert_to(coalesce(payload_text, payload::text), 'UTF8'), payload_bytes, ''), not_before
+        FROM outbox.events WHERE created_at >= transaction_timestamp() ORDER BY position
+        """;
 
     // The statements in a message's transaction.
 
@@ -76,6 +96,15 @@ internal static class Sql
 
     public const string GiveBackAndPark = $"{GiveBackAll}; SELECT outbox.park_message(@p1, (@p2)[1])";
     public const string CanPark = "SELECT to_regprocedure('outbox.park_message(text, uuid)') IS NOT NULL";
+
+    public const string SnoozeAll =
+        "SELECT outbox.snooze_message(@p1, id, attempt, @p4) FROM unnest(@p2, @p3) AS given (id, attempt)";
+
+    // This is null if the function is missing.
+    public const string CanSnooze = """
+        SELECT has_function_privilege(
+            to_regprocedure('outbox.snooze_message(text, uuid, integer, interval)'), 'EXECUTE')
+        """;
 
     // This has no row if the session is gone.
     public const string TransactionStatus = "SELECT pg_xact_status(@p2::xid8) FROM pg_stat_get_activity(@p1)";

@@ -25,6 +25,9 @@ internal sealed class QueueDefinition(
     // This is false if the handlers are typed, and On() was never called.
     public bool HasEventTypes { get; init; } = true;
 
+    // Whether a message is dropped, because its type has no handler.
+    public Predicate<QueueMessage> Ignores { get; init; } = _ => false;
+
     public Type ContextType => contextType;
 
     public ContextRegistrations Registrations => registrations.Value;

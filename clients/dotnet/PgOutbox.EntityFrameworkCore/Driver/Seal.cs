@@ -54,6 +54,8 @@ internal sealed class Seal
     // A wrapper, such as a profiler's, hides whether the connection is busy.
     public bool SeesStatements => connection.DbConnection is NpgsqlConnection;
 
+    public bool HasUnsavedWork => Unsaved() is not [];
+
     // A pooled context gets a new id with each user, and keeps its connection.
     private bool HasNextUser => connection.Db.ContextId != lease;
 
@@ -84,24 +86,26 @@ internal sealed class Seal
         }
     }
 
-    // Runs the handler, and saves what it has left unsaved. Afterwards, its branches can send nothing more.
-    public async Task RunAsync(Func<Task> handler, CancellationToken token)
+    // Runs the handler with its middleware. Afterwards, their branches can send nothing more.
+    public async Task RunAsync(Func<Task> handler)
     {
         Current.Value = this;
         try
         {
             await handler();
-            if (isClosed || connection.Db.Database.CurrentTransaction is not HandlerTransaction)
-            {
-                throw Ended();
-            }
-            await connection.Db.SaveChangesAsync(token);
+            RequireTransaction();
             secondContexts.RefuseLostChanges();
         }
         finally
         {
             Close();
         }
+    }
+
+    public Task SaveAsync(CancellationToken token)
+    {
+        RequireTransaction();
+        return connection.Db.SaveChangesAsync(token);
     }
 
     // The handler's work stays in the transaction, and commits when the handler returns.
@@ -163,6 +167,14 @@ internal sealed class Seal
         name == RelationalEventId.CommandExecuting.Name
         || name == RelationalEventId.TransactionCommitting.Name
         || name == CoreEventId.ContextInitialized.Name;
+
+    private void RequireTransaction()
+    {
+        if (isClosed || connection.Db.Database.CurrentTransaction is not HandlerTransaction)
+        {
+            throw Ended();
+        }
+    }
 
     // Another listener can enable further events of the same classes, which then come here too.
     private void BeforeStep(object? step)

@@ -1,14 +1,79 @@
 namespace PgOutbox;
 
-// Calls the application's handler, and waits for all the work that it returns.
-internal static class Dispatch
+// Calls the application's middleware and handler, waits for all the work that they return, and saves it.
+internal sealed class Dispatch(
+    QueueDefinition queue, QueueConnection connection, Seal seal, QueueLog log, CancellationToken token)
 {
-    public static async Task RunAsync(
-        QueueDefinition queue, QueueConnection connection, QueueMessage[] messages, CancellationToken token)
+    public async Task RunAsync(QueueMessage[] messages)
     {
-        // The halves of a batch must not see what this call changes.
-        var fresh = messages.Length > 1 ? Array.ConvertAll(messages, message => message.Copy()) : messages;
-        await AwaitAllAsync(queue.Handle(connection, fresh, token));
+        var handled = WithoutIgnored(messages);
+        if (handled is [])
+        {
+            return;
+        }
+        if (queue.Options.Middleware is [])
+        {
+            await HandleAndSaveAsync(handled);
+            return;
+        }
+        await RunFromAsync(index: 0, new QueueMiddlewareContext
+        {
+            Queue = queue.Name,
+            Messages = handled,
+            Db = connection.Db,
+            Services = connection.Services,
+            CancellationToken = token,
+            IsBatch = queue.HasBatches,
+        });
+        // An empty save would call the application's interceptors after the middleware has reset its tenant.
+        if (seal.HasUnsavedWork)
+        {
+            await seal.SaveAsync(token);
+        }
+    }
+
+    private List<QueueMessage> WithoutIgnored(QueueMessage[] messages)
+    {
+        List<QueueMessage> handled = new(messages.Length);
+        foreach (var message in messages)
+        {
+            if (queue.Ignores(message))
+            {
+                log.Ignored(message);
+            }
+            else
+            {
+                // The halves of a batch must not see what this call changes.
+                handled.Add(messages.Length > 1 ? message.Copy() : message);
+            }
+        }
+        return handled;
+    }
+
+    private async Task RunFromAsync(int index, QueueMiddlewareContext context)
+    {
+        if (index == queue.Options.Middleware.Count)
+        {
+            await HandleAndSaveAsync(context.Messages);
+            return;
+        }
+        var next = new NextStep(queue.Name, index + 1, () => RunFromAsync(index + 1, context));
+        try
+        {
+            await AwaitAllAsync(queue.Options.Middleware[index](context, next.RunAsync));
+        }
+        finally
+        {
+            next.Close();
+        }
+        await next.RequireSuccessAsync();
+    }
+
+    // The save is inside the middleware, so that it has the middleware's tenant, and its errors pass through it.
+    private async Task HandleAndSaveAsync(IReadOnlyList<QueueMessage> messages)
+    {
+        await AwaitAllAsync(queue.Handle(connection, messages, token));
+        await seal.SaveAsync(token);
     }
 
     // The compiler accepts a task of further tasks as a Task, such as that of StartNew() or ContinueWith() with an

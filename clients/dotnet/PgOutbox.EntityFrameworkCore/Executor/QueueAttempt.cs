@@ -79,7 +79,7 @@ internal sealed class QueueAttempt(
         async Task HandleAsync()
         {
             Payloads.WarnOfMisfit.Value = log.Misfit;
-            await seal.RunAsync(() => Dispatch.RunAsync(queue, connection, messages, handling), handling);
+            await seal.RunAsync(() => new Dispatch(queue, connection, seal, log, handling).RunAsync(messages));
             await transaction.CommitAsync(handling);
         }
     }

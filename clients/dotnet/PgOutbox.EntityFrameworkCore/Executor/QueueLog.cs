@@ -11,13 +11,21 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
     private const string Attempt =
         "Queue {Queue}: attempt {Attempt} at event {MessageId} ({EventType} of {AggregateType} {AggregateId})";
 
+    // A producer may put an id into its event types, so their number has no limit.
+    private const int MostIgnoredTypes = 1000;
+
     private readonly ILogger log = logs.CreateLogger($"PgOutbox.{queue}");
     private readonly RepeatedError beginError = new();
     private readonly RepeatedError batchError = new();
     private readonly RepeatedError giveBackError = new();
     private readonly ConcurrentDictionary<(string Warning, Type? Subject), bool> warned = [];
+    private readonly ConcurrentDictionary<(string AggregateType, string Type), bool> ignored = [];
 
     public Exception? RecentBeginError => beginError.Recent;
+
+    public void Started() => LogStarted(queue);
+
+    public void Stopped() => LogStopped(queue);
 
     public void Receiving(int concurrency) => LogReceiving(queue, concurrency);
 
@@ -39,6 +47,24 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
     }
 
     public void Halved(QueueMessage[] batch, Failure failure) => LogHalved(failure.Error, queue, batch.Length);
+
+    public void Snoozed(QueueMessage message, TimeSpan wait, Failure failure) =>
+        LogSnoozed(queue, message.Id, wait, failure.Summary);
+
+    public void Deadlocked(QueueMessage[] batch, Failure failure)
+    {
+        var level = IsFirst(nameof(Deadlocked)) ? LogLevel.Warning : LogLevel.Debug;
+        LogDeadlocked(level, failure.Error, queue, batch.Length);
+    }
+
+    public void Ignored(QueueMessage message)
+    {
+        var type = (message.AggregateType, message.Type);
+        if (!ignored.ContainsKey(type) && ignored.Count < MostIgnoredTypes && ignored.TryAdd(type, true))
+        {
+            LogIgnored(queue, message.Attempt, message.Id, message.Type, message.AggregateType, message.AggregateId);
+        }
+    }
 
     // A batch gets one entry, with the fields of its first message.
     public void Failed(QueueMessage[] messages, Failure failure)
@@ -217,4 +243,23 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
     [LoggerMessage(19, LogLevel.Warning,
         "Queue {Queue} needs a context for each attempt, but {ContextType} is a singleton. Register it as scoped.")]
     private partial void LogSingleton(string queue, string contextType);
+
+    [LoggerMessage(20, LogLevel.Information, "The worker of queue {Queue} has started.")]
+    private partial void LogStarted(string queue);
+
+    [LoggerMessage(21, LogLevel.Information, "The worker of queue {Queue} has stopped.")]
+    private partial void LogStopped(string queue);
+
+    [LoggerMessage(22, LogLevel.Debug, "Queue {Queue}: event {MessageId} is snoozed for {Delay}. {Reason}")]
+    private partial void LogSnoozed(string queue, Guid messageId, TimeSpan delay, string reason);
+
+    [LoggerMessage(EventId = 23, Message =
+        "Queue {Queue}: a batch of {Count} messages has deadlocked, so the worker handles single messages for a " +
+        "while. The handler should sort its rows before it changes them.")]
+    private partial void LogDeadlocked(LogLevel level, Exception error, string queue, int count);
+
+    [LoggerMessage(24, LogLevel.Warning,
+        Attempt + " has found no handler, so the event is ignored. Further events of this type are not logged.")]
+    private partial void LogIgnored(
+        string queue, int attempt, Guid messageId, string eventType, string aggregateType, string aggregateId);
 }

@@ -25,6 +25,10 @@ internal sealed class EventBatch
 
     public IEnumerable<RaisedEvent> EventsOfEntities => EntitiesWithEvents.SelectMany(RaisedEvents.Of);
 
+    // Whether a second try at these events would succeed, even if the first one has committed.
+    public bool IgnoresAllDuplicates =>
+        EventsOfEntities.Append(offered).All(raised => raised?.IgnoresDuplicate ?? true);
+
     // Returns the entries without looking for changes, which the save has done or the application has turned off.
     public static IEnumerable<EntityEntry> Tracked(DbContext db)
     {
@@ -43,8 +47,8 @@ internal sealed class EventBatch
 
     public void Forget() => raisers.ForEach(entry => RaisedEvents.Forget(entry.Entity));
 
-    // Returns the parameters of Sql.Enqueue. Call it after the rows are written, when generated keys are known.
-    public object[] Parameters()
+    // Returns what enqueues the events. Call it after the rows are written, when generated keys are known.
+    public (string Sql, object[] Parameters) Statement()
     {
         // Every save locks aggregates in the same order, so that two saves cannot deadlock over them.
         var events = WithAggregateIds()
@@ -52,7 +56,7 @@ internal sealed class EventBatch
             .ThenBy(pending => pending.AggregateId, StringComparer.Ordinal)
             .ThenBy(pending => pending.Event.Number)
             .ToList();
-        return
+        object[] usual =
         [
             Column("aggregate_types", pending => pending.Event.AggregateType),
             Column("aggregate_ids", pending => pending.AggregateId),
@@ -61,6 +65,23 @@ internal sealed class EventBatch
             Column("headers", pending => pending.Event.Headers),
             Column("event_ids", pending => pending.Event.Id),
         ];
+        if (!events.Exists(pending => pending.Event.HasRareOptions))
+        {
+            return (Sql.Enqueue, usual);
+        }
+        object[] rare =
+        [
+            Column("subjects", pending => pending.Event.Options.Subject),
+            // Npgsql refuses any other offset.
+            Column("occurred_at", pending => pending.Event.Options.OccurredAt?.ToUniversalTime()),
+            Column("not_before", pending => pending.Event.Options.NotBefore?.ToUniversalTime()),
+            Column("priorities", pending => pending.Event.Options.Priority),
+            Column("content_types", pending => pending.Event.Options.ContentType),
+            Column("dataschemas", pending => pending.Event.Options.DataSchema),
+            Column("aggregate_versions", pending => pending.Event.Options.AggregateVersion),
+            Column("on_conflict", pending => pending.Event.IgnoresDuplicate ? "return" : "error"),
+        ];
+        return (Sql.EnqueueWithOptions, [.. usual, .. rare]);
 
         NpgsqlParameter Column<T>(string name, Func<PendingEvent, T> value) =>
             new(name, events.Select(value).ToArray());

@@ -41,7 +41,7 @@ internal sealed class EventWriter(DatabaseFacade database, EventBatch batch, boo
         try
         {
             var count = await writeRows();
-            await Enqueue(Sql.EnqueueAndRelease, token);
+            await Enqueue(releasesSavepoint: true, token);
             SaveChecks.MarkSavedIn(batch, transactions.Single());
             return count;
         }
@@ -75,13 +75,19 @@ internal sealed class EventWriter(DatabaseFacade database, EventBatch batch, boo
             await InTransaction(async transaction =>
             {
                 count = await writeRows();
-                await Enqueue(Sql.Enqueue, token);
+                await Enqueue(releasesSavepoint: false, token);
                 isCommitting = true;
                 await Commit(transaction, token);
             }, token);
         }
         catch (Exception error) when (isCommitting && SaveChecks.IsTransient(error) && Retries.AreOn)
         {
+            if (batch.IgnoresAllDuplicates)
+            {
+                throw new InvalidOperationException(
+                    "The connection was lost during the commit, so the save may have committed. It is not repeated, " +
+                    "because events with IgnoreDuplicate cannot show that. Check before you repeat it.", error);
+            }
             // The answer to COMMIT may be lost. Ask now, because a retry would discard the generated keys.
             if (!await Retries.RunWithOwn(database, WasCommitted, async, token))
             {
@@ -96,7 +102,7 @@ internal sealed class EventWriter(DatabaseFacade database, EventBatch batch, boo
     {
         try
         {
-            await InTransaction(_ => Enqueue(Sql.Enqueue, token), token);
+            await InTransaction(_ => Enqueue(releasesSavepoint: false, token), token);
             return false;
         }
         catch (PostgresException error) when (error.SqlState == PostgresErrorCodes.UniqueViolation)
@@ -130,7 +136,12 @@ internal sealed class EventWriter(DatabaseFacade database, EventBatch batch, boo
         return Task.CompletedTask;
     }
 
-    private Task<int> Enqueue(string sql, CancellationToken token) => async
-        ? database.ExecuteSqlRawAsync(sql, batch.Parameters(), token)
-        : Task.FromResult(database.ExecuteSqlRaw(sql, batch.Parameters()));
+    private Task<int> Enqueue(bool releasesSavepoint, CancellationToken token)
+    {
+        var (enqueue, parameters) = batch.Statement();
+        var sql = releasesSavepoint ? $"{enqueue}; {Sql.ReleaseSavepoint}" : enqueue;
+        return async
+            ? database.ExecuteSqlRawAsync(sql, parameters, token)
+            : Task.FromResult(database.ExecuteSqlRaw(sql, parameters));
+    }
 }

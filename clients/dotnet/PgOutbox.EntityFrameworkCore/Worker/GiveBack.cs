@@ -8,6 +8,9 @@ internal sealed record GiveBack(QueueMessage[] Untried, TimeSpan? Wait = null)
 
     public Failure? Failure { get; init; }
 
+    // Whether the handler has asked for the wait, so that operators should see the messages.
+    public bool IsSnooze { get; init; }
+
     public QueueMessage[] All => [.. Failed, .. Untried];
 
     // By this time the messages are due again. Without a chosen wait, it is the longest of outbox.back_off().

@@ -16,12 +16,12 @@ internal sealed class QueueReceiver(QueueDefinition queue, ControlConnection con
 
     private bool canReceiveMany;
 
-    // Returns at most one batch for each slot.
-    public async Task<List<Batch>> ReceiveAsync(int slots, CancellationToken token)
+    // Returns at most one batch for each slot. With "singly", even a queue with batches gets batches of one message.
+    public async Task<List<Batch>> ReceiveAsync(int slots, bool singly, CancellationToken token)
     {
         try
         {
-            if (queue.BatchSize is not { } size)
+            if (singly || queue.BatchSize is not { } size)
             {
                 var messages = await ReceiveAsync(Sql.Receive, Math.Min(slots, LargestBatch), token);
                 return messages.ConvertAll(message => new Batch([message]));
@@ -42,6 +42,12 @@ internal sealed class QueueReceiver(QueueDefinition queue, ControlConnection con
         var (messages, failure) = (giveBack.All, giveBack.Failure);
         var ids = Array.ConvertAll(messages, message => message.Id);
         var attempts = Array.ConvertAll(messages, message => message.Attempt);
+        // It asks each time, because the database may be updated under a running worker.
+        if (giveBack.IsSnooze && await control.QueryAsync(Sql.CanSnooze, []) is [[true]])
+        {
+            await control.QueryAsync(Sql.SnoozeAll, [queue.Name, ids, attempts, giveBack.Wait]);
+            return;
+        }
         var parks = failure is { Parks: true } && await control.QueryAsync(Sql.CanPark, []) is [[true]];
         try
         {

@@ -13,7 +13,8 @@ internal sealed class QueueServiceOptions
 // Starts and stops the workers of all queues with the host. A test may use the services without a host.
 internal sealed class QueueService(
     IEnumerable<QueueDefinition> queues, IServiceScopeFactory scopes, ILoggerFactory logs,
-    IOptions<QueueServiceOptions> options, IHostApplicationLifetime? host = null) : IHostedService, IDisposable
+    IOptions<QueueServiceOptions> options, IHostApplicationLifetime? host = null, TimeProvider? clock = null)
+    : IHostedService, IDisposable
 {
     private static readonly TimeSpan TimeToRollBack = TimeSpan.FromSeconds(5);
 
@@ -22,7 +23,7 @@ internal sealed class QueueService(
     private Task work = Task.CompletedTask;
 
     public IReadOnlyList<QueueWorker> Workers { get; } =
-        options.Value.IsDisabled ? [] : CreateWorkers(queues, scopes, logs);
+        options.Value.IsDisabled ? [] : CreateWorkers(queues, scopes, logs, clock ?? TimeProvider.System);
 
     public bool IsWorking => !work.IsCompleted;
 
@@ -30,7 +31,7 @@ internal sealed class QueueService(
     {
         // The host stops its services one after another, and no queue should receive while it waits for its turn.
         host?.ApplicationStopping.Register(stopping.Cancel);
-        work = Task.WhenAll(Workers.Select(worker => Task.Run(() => worker.RunAsync(stopping.Token, aborting.Token))));
+        work = Task.WhenAll(Workers.Select(worker => worker.RunAsync(stopping.Token, aborting.Token)));
         return Task.CompletedTask;
     }
 
@@ -55,9 +56,9 @@ internal sealed class QueueService(
     }
 
     private static List<QueueWorker> CreateWorkers(
-        IEnumerable<QueueDefinition> queues, IServiceScopeFactory scopes, ILoggerFactory logs)
+        IEnumerable<QueueDefinition> queues, IServiceScopeFactory scopes, ILoggerFactory logs, TimeProvider clock)
     {
         var listeners = new Listeners(scopes);
-        return [.. queues.Select(queue => new QueueWorker(queue, scopes, listeners, new QueueLog(queue.Name, logs)))];
+        return [.. queues.Select(queue => new QueueWorker(queue, scopes, listeners, new(queue.Name, logs), clock))];
     }
 }

@@ -4,18 +4,23 @@ using Microsoft.Extensions.Diagnostics.HealthChecks;
 namespace PgOutbox;
 
 // The loop of one queue. It receives only as many messages as it can begin at once, so none waits for a slow handler.
-internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory scopes, Listeners listeners, QueueLog log)
+internal sealed class QueueWorker(
+    QueueDefinition queue, IServiceScopeFactory scopes, Listeners listeners, QueueLog log, TimeProvider clock)
 {
     private static readonly TimeSpan LongestPause = TimeSpan.FromMilliseconds(10);
 
     private readonly Poller poller = new(queue.Options.PollInterval);
     private readonly RepeatedError receiveError = new();
+    private readonly BatchPause batchPause = new(clock);
+    private volatile bool isAlive;
     private volatile bool isReceiving;
     private int running;
 
     public string Name => queue.Name;
 
-    public HealthCheckResult Health =>
+    public bool IsAlive => isAlive;
+
+    public HealthCheckResult Readiness =>
         !isReceiving ? HealthCheckResult.Unhealthy(receiveError.Recent?.Message ?? "The worker is not running.")
         : log.RecentBeginError is { } error
             ? HealthCheckResult.Degraded($"A handler could not begin: {error.Message}")
@@ -23,6 +28,21 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
 
     // Returns after "stopping", when the running handlers have ended. "aborting" gives up on them.
     public async Task RunAsync(CancellationToken stopping, CancellationToken aborting)
+    {
+        log.Started();
+        isAlive = true;
+        try
+        {
+            await Task.Run(() => LoopAsync(stopping, aborting), CancellationToken.None);
+        }
+        finally
+        {
+            (isReceiving, isAlive) = (false, false);
+            log.Stopped();
+        }
+    }
+
+    private async Task LoopAsync(CancellationToken stopping, CancellationToken aborting)
     {
         log.UselessSettings(queue);
         await using var control = new ControlConnection(queue, scopes);
@@ -32,7 +52,8 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
         Task? listening = null;
         while (await FreeSlotsAsync(least: 1) is var slots && !stopping.IsCancellationRequested)
         {
-            if (await ReceiveAsync(receiver, slots, stopping) is not { } batches)
+            var singly = !queue.HasBatches || batchPause.IsOn;
+            if (await ReceiveAsync(receiver, slots, singly, stopping) is not { } batches)
             {
                 continue;
             }
@@ -40,7 +61,7 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
             foreach (var batch in batches)
             {
                 Interlocked.Increment(ref running);
-                var slot = new Slot(queue, scopes, control, giveBacks, log);
+                var slot = new Slot(queue, scopes, control, giveBacks, log, batchPause);
                 handlers.Add(Task.Run(() => HandleAsync(slot, batch, stopping, aborting), CancellationToken.None));
             }
             if (queue.Options.Listen)
@@ -53,7 +74,7 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
                 await poller.SleepAsync(stopping);
             }
             // A batch and a retry come alone, however many messages are due.
-            else if (!queue.HasBatches && batches[0].Messages[0].Attempt == 1)
+            else if (singly && batches[0].Messages[0].Attempt == 1)
             {
                 await PauseAsync(handlers, hasBacklog: batches.Count == slots);
             }
@@ -96,11 +117,12 @@ internal sealed class QueueWorker(QueueDefinition queue, IServiceScopeFactory sc
     }
 
     // After a failure, it pauses and returns null. Even a missing queue may be only a migration that is late.
-    private async Task<List<Batch>?> ReceiveAsync(QueueReceiver receiver, int slots, CancellationToken stopping)
+    private async Task<List<Batch>?> ReceiveAsync(
+        QueueReceiver receiver, int slots, bool singly, CancellationToken stopping)
     {
         try
         {
-            var batches = await receiver.ReceiveAsync(slots, stopping);
+            var batches = await receiver.ReceiveAsync(slots, singly, stopping);
             if (!isReceiving)
             {
                 log.Receiving(queue.Options.Concurrency);

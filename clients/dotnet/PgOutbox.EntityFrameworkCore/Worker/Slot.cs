@@ -3,10 +3,10 @@ using Microsoft.Extensions.DependencyInjection;
 namespace PgOutbox;
 
 // Makes the attempts at one batch, one at a time, and decides what becomes of its messages after a failure.
-// In a test it logs no failure, but throws the first one.
+// In a test it logs no failure, but throws the first one, and also a snooze.
 internal sealed class Slot(
     QueueDefinition queue, IServiceScopeFactory scopes, ControlConnection control, GiveBacks giveBacks, QueueLog log,
-    bool isTest = false)
+    BatchPause batchPause, bool isTest = false)
 {
     public static readonly TimeSpan PauseAfterTrouble = TimeSpan.FromSeconds(1);
 
@@ -78,14 +78,17 @@ internal sealed class Slot(
     private GiveBack? AfterFailure(
         Batch batch, QueueMessage[] part, Failure failure, bool hasHung, QueueTelemetry telemetry)
     {
+        if (failure.Snooze is { } wait)
+        {
+            telemetry.Record(part.Length, failure: null);
+            log.Snoozed(part[0], wait, failure);
+            return new([.. part, .. batch.RemoveAll()], wait) { IsSnooze = true };
+        }
         // The halves would repeat a hang, or call a service that has asked for a pause.
         if (part.Length > 1 && !hasHung && failure.RetryAfter is null)
         {
             telemetry.Record(messages: 0, failure);
-            log.Halved(part, failure);
-            batch.HalvedBy ??= failure.Error;
-            batch.Halve(part);
-            return null;
+            return AfterSharedFailure(batch, part, failure);
         }
         telemetry.Record(part.Length, failure);
         if (!isTest)
@@ -94,6 +97,22 @@ internal sealed class Slot(
         }
         var untried = isTest || failure.RetryAfter is not null ? batch.RemoveAll() : batch.RemoveFollowers(part);
         return new(untried, failure.RetryAfter) { Failed = part, Failure = failure };
+    }
+
+    // Several messages have failed together, and none of them pays for that.
+    private GiveBack? AfterSharedFailure(Batch batch, QueueMessage[] part, Failure failure)
+    {
+        // The halves would deadlock too, and each deadlock holds its rows for the server's deadlock_timeout.
+        if (failure.IsDeadlock)
+        {
+            batchPause.NoteDeadlock();
+            log.Deadlocked(part, failure);
+            return new([.. part, .. batch.RemoveAll()]);
+        }
+        log.Halved(part, failure);
+        batch.HalvedBy ??= failure.Error;
+        batch.Halve(part);
+        return null;
     }
 
     private GiveBack AfterNoTry(Batch batch, QueueMessage[] part, Exception error, bool isStop)

@@ -1,0 +1,30 @@
+namespace PgOutbox;
+
+/// <summary>
+/// A handler throws this to let its message or its batch wait. Its work is rolled back, but no attempt is counted, and
+/// no error is reported. It may be the cause of another exception.
+/// </summary>
+public sealed class SnoozeException : Exception
+{
+    // This is the year of snooze_message().
+    private static readonly TimeSpan Longest = TimeSpan.FromDays(360);
+
+    /// <summary>Creates the exception.</summary>
+    /// <param name="delay">The wait, from zero to 360 days.</param>
+    /// <param name="message">The reason, for the debug log.</param>
+    /// <param name="innerException">The cause.</param>
+    /// <exception cref="ArgumentOutOfRangeException">The wait is negative, infinite or above 360 days.</exception>
+    public SnoozeException(TimeSpan delay, string? message = null, Exception? innerException = null)
+        : base(message ?? $"The handler snoozes for {delay}.", innerException)
+    {
+        if (delay < TimeSpan.Zero || delay > Longest)
+        {
+            throw new ArgumentOutOfRangeException(
+                nameof(delay), delay, "A snooze lasts from zero to 360 days. To wait longer, park the message.");
+        }
+        Delay = delay;
+    }
+
+    /// <summary>The wait before the message returns.</summary>
+    public TimeSpan Delay { get; }
+}
