@@ -172,7 +172,8 @@ public sealed class Sealing() : QueueTest("extension")
         });
 
         Assert.Equal(["b/1"], await Effects());
-        await Assert.ThrowsAsync<InvalidOperationException>(() => branch);
+        var refusal = registration == "pool" ? typeof(InvalidOperationException) : typeof(ObjectDisposedException);
+        await Assert.ThrowsAsync(refusal, () => branch);
         Assert.True(resources[0].IsDisposed);
         Assert.Equal(ConnectionState.Closed, abandoned?.State);
 
@@ -196,6 +197,26 @@ public sealed class Sealing() : QueueTest("extension")
             Add(db, "late");
             await db.SaveChangesAsync();
         }
+    }
+
+    [Fact]
+    public async Task AFailedAttemptDisposesTheServicesOnWhichAPooledContextDepends()
+    {
+        await Put("a/1");
+        List<Resource> tenants = [];
+
+        await Assert.ThrowsAsync<ArithmeticException>(() => HandleDue(
+            (_, _, _) => throw new ArithmeticException(),
+            services => services
+                .AddScoped<Resource>()
+                .AddPooledDbContextFactory<Depot>(options => Configure(options))
+                .AddScoped(scope =>
+                {
+                    tenants.Add(scope.GetRequiredService<Resource>());
+                    return scope.GetRequiredService<IDbContextFactory<Depot>>().CreateDbContext();
+                })));
+
+        Assert.All(tenants, tenant => Assert.True(tenant.IsDisposed));
     }
 
     [Fact]

@@ -1,6 +1,6 @@
 namespace PgOutbox;
 
-// Keeps a pooled context from returning to its pool, for which EF Core has no call.
+// Keeps a context of AddDbContextPool() from returning to its pool, for which EF Core has no call.
 //
 // A scope disposes its services in the reverse order of their creation, and its context returns to the pool in that
 // turn. This service is created right after the context. So it can end the disposal when the handler's services are

@@ -21,9 +21,7 @@ internal sealed class QueueConnection(AsyncServiceScope scope, DbContext db) : I
     public static readonly TimeSpan Deadline = TimeSpan.FromSeconds(12);
     public const int CommandSeconds = 8;
 
-    // This is null unless the context comes from a pool.
-    private readonly DisposalStop? stop =
-        IsPooled(db) ? scope.ServiceProvider.GetRequiredService<DisposalStop>() : null;
+    private readonly PooledContext? pooled = PooledContext.Of(db, scope);
 
     public IServiceProvider Services => scope.ServiceProvider;
 
@@ -92,24 +90,7 @@ internal sealed class QueueConnection(AsyncServiceScope scope, DbContext db) : I
         }
         finally
         {
-            await (IsAbandoned && stop is not null ? RetireAsync(stop) : scope.DisposeAsync());
-        }
-    }
-
-    private static bool IsPooled(DbContext db) =>
-        db.GetService<IDbContextOptions>().FindExtension<CoreOptionsExtension>()?.MaxPoolSize is not null;
-
-    // The context keeps its lease for good, so the seal goes on refusing the handler's branches.
-    private async ValueTask RetireAsync(DisposalStop beforeContext)
-    {
-        try
-        {
-            // The handler may have opened it once more. Otherwise only the return to the pool would close it.
-            await DbConnection.CloseAsync();
-        }
-        finally
-        {
-            await beforeContext.DisposeLaterServicesAsync(scope);
+            await (IsAbandoned && pooled is not null ? pooled.RetireAsync() : scope.DisposeAsync());
         }
     }
 }
