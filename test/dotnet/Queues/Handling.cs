@@ -126,7 +126,8 @@ public abstract class Handling(string database) : QueueTest(database)
     [Theory]
     [InlineData("StartNew")]
     [InlineData("ContinueWith")]
-    [InlineData("lazy Select")]
+    [InlineData("a ValueTask")]
+    [InlineData("a list")]
     public async Task WorkThatAHandlersTaskReturnsIsAwaited(string way)
     {
         await Put("a/1");
@@ -135,7 +136,8 @@ public abstract class Handling(string database) : QueueTest(database)
         {
             "StartNew" => Task.Factory.StartNew(() => AddSlowlyAsync(db), token),
             "ContinueWith" => Task.CompletedTask.ContinueWith(_ => AddSlowlyAsync(db), token),
-            _ => Task.FromResult(new[] { db }.Select(AddSlowlyAsync)),
+            "a ValueTask" => Task.Factory.StartNew(async ValueTask () => await AddSlowlyAsync(db), token),
+            _ => Task.FromResult(new[] { db }.Select(AddSlowlyAsync).ToList()),
         });
 
         Assert.Equal(["slow"], await Effects());
@@ -144,6 +146,24 @@ public abstract class Handling(string database) : QueueTest(database)
         {
             await Sql("SELECT pg_sleep(0.2)");
             return Add(db, "slow");
+        }
+    }
+
+    [Fact]
+    public async Task ALazySequenceOfTasksIsNotRunAgainAndGetsOneWarning()
+    {
+        await Put("a/1", "a/2");
+
+        await HandleDue(WorkAsync);
+
+        Assert.Equal(["a/1", "a/2"], await Effects());
+        Assert.Contains("Task.WhenAll()", Assert.Single(Complaints).Text);
+
+        async Task<IEnumerable<Task>> WorkAsync(Depot db, QueueMessage message, CancellationToken token)
+        {
+            var tasks = new[] { message }.Select(each => Record(db, each, token));
+            await Task.WhenAll(tasks);
+            return tasks;
         }
     }
 

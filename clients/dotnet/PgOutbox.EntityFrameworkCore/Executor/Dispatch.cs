@@ -1,3 +1,5 @@
+using System.Collections;
+
 namespace PgOutbox;
 
 // Calls the application's middleware and handler, waits for all the work that they return, and saves it.
@@ -78,7 +80,7 @@ internal sealed class Dispatch(
 
     // The compiler accepts a task of further tasks as a Task, such as that of StartNew() or ContinueWith() with an
     // async lambda. That task ends before its work does.
-    private static async Task AwaitAllAsync(Task task)
+    private async Task AwaitAllAsync(Task task)
     {
         await task;
         foreach (var inner in InnerTasksOf(task))
@@ -87,15 +89,26 @@ internal sealed class Dispatch(
         }
     }
 
-    private static IEnumerable<Task> InnerTasksOf(Task task)
+    private IEnumerable<Task> InnerTasksOf(Task task)
     {
         var result = task.GetType().GetProperty(nameof(Task<>.Result));
-        if (typeof(Task).IsAssignableFrom(result?.PropertyType))
+        // A result that is declared as another type, such as object, is only data.
+        var isWork = result?.PropertyType is { } type && (type == typeof(ValueTask)
+            || type.IsAssignableTo(typeof(Task)) || type.IsAssignableTo(typeof(IEnumerable<Task>)));
+        switch (isWork ? result!.GetValue(task) : null)
         {
-            return result.GetValue(task) is Task inner ? [inner] : [];
+            case Task inner:
+                return [inner];
+            case ValueTask inner:
+                return [inner.AsTask()];
+            case IEnumerable<Task> tasks when tasks is ICollection or IReadOnlyCollection<Task>:
+                return tasks;
+            // The handler may have run this sequence already, and each enumeration would repeat its work.
+            case IEnumerable<Task>:
+                log.LazyTasks();
+                return [];
+            default:
+                return [];
         }
-        return typeof(IEnumerable<Task>).IsAssignableFrom(result?.PropertyType)
-            ? (IEnumerable<Task>?)result.GetValue(task) ?? []
-            : [];
     }
 }

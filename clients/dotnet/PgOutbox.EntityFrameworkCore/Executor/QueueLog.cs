@@ -128,6 +128,14 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
         }
     }
 
+    public void LazyTasks()
+    {
+        if (IsFirst(nameof(LazyTasks)))
+        {
+            LogLazyTasks(queue);
+        }
+    }
+
     public void Misfit(Type payloadType)
     {
         if (IsFirst(nameof(Misfit), payloadType))
@@ -262,4 +270,9 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
         Attempt + " has found no handler, so the event is ignored. Further events of this type are not logged.")]
     private partial void LogIgnored(
         string queue, int attempt, Guid messageId, string eventType, string aggregateType, string aggregateId);
+
+    [LoggerMessage(25, LogLevel.Warning,
+        "A handler of queue {Queue} has returned a lazy sequence of tasks, which the queue does not run. " +
+        "Await them with Task.WhenAll(), or its messages commit without that work.")]
+    private partial void LogLazyTasks(string queue);
 }
