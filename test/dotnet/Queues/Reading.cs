@@ -18,6 +18,7 @@ public sealed class Reading() : QueueTest("extension")
         var error = await Assert.ThrowsAsync<JsonException>(() => Handle<Priced>());
 
         Assert.Contains("unit_price", error.Message);
+        Assert.Contains("\"?\"", error.Message);
         Assert.Empty(await Effects());
         Assert.Equal(["1"], await Stored("attempts"));
     }

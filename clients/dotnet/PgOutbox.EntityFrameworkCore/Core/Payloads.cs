@@ -89,7 +89,8 @@ internal static class Payloads
         {
             throw new JsonException(
                 $"No field of the payload fits {type.Type}. The payload has \"{field}\", and the class needs " +
-                $"\"{empty}\". Check the names, the public setters and the JSON options.");
+                $"\"{empty}\". Check the names, the public setters and the JSON options. If the payload may lack " +
+                "that member, give its type a \"?\".");
         }
         // A class without data only marks its event, unless it is the base that stands in for a derived class.
         if (properties.Count + fields.Count > 0 || type.PolymorphismOptions is not null)
