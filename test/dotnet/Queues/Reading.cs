@@ -81,6 +81,19 @@ public sealed class Reading() : QueueTest("extension")
     }
 
     [Fact]
+    public async Task EachMemberThatTheSerializerSkipsGetsOneWarning()
+    {
+        var json = """{"id": "a", "kind": "paid", "amount": 5, "lines": [1], "memo": "m"}""";
+        await PutPayloads(json, json);
+
+        await Handle<PartlySet>();
+
+        Assert.Equal(2, (await Effects()).Count);
+        Assert.Equal(["amount", "lines", "memo"],
+            LoggedFields.Where(field => field.Key == "Field").Select(field => field.Value));
+    }
+
+    [Fact]
     public async Task APolymorphicPayloadWithoutItsTypeGetsAWarning()
     {
         await PutPayloads("""{"amount": 5}""");
@@ -162,6 +175,19 @@ public sealed class Reading() : QueueTest("extension")
     private sealed class PrivatelySet
     {
         public decimal UnitPrice { get; private set; }
+    }
+
+    private sealed class PartlySet
+    {
+#pragma warning disable CS0649 // The serializer would have to assign it.
+        public string? Memo;
+#pragma warning restore CS0649
+
+        public string? Id { get; set; }
+        public string Kind { get; } = "paid";
+        public int Amount { get; private set; }
+        public int Unsent { get; private set; }
+        public List<int> Lines { get; } = [];
     }
 
     private sealed record Optional(int Count = 0)

@@ -19,31 +19,44 @@ internal static class Payloads
     // An attempt sets this for its handler. It gets each class that no field has reached, and that needs no value.
     public static AsyncLocal<Action<Type>?> WarnOfMisfit { get; } = new();
 
+    // This gets each field that the serializer has skipped, although the class has a member for it.
+    public static AsyncLocal<Action<Type, string>?> WarnOfSkippedField { get; } = new();
+
     public static T Read<T>(ReadOnlySpan<byte> payload, JsonSerializerOptions? options)
     {
         options ??= Json;
         var value = JsonSerializer.Deserialize<T>(payload, options) ?? throw new JsonException("The payload is null.");
 
         // A converter, a collection or a dictionary has no members by which to judge.
-        if (options.GetTypeInfo(typeof(T)) is { Kind: JsonTypeInfoKind.Object } declared
-            && options.TryGetTypeInfo(value.GetType(), out var actual) && actual.Kind == JsonTypeInfoKind.Object
-            && FirstFieldIfNoneFits(payload, actual, declared.PolymorphismOptions) is { } field)
+        if (options.GetTypeInfo(typeof(T)) is not { Kind: JsonTypeInfoKind.Object } declared
+            || !options.TryGetTypeInfo(value.GetType(), out var actual) || actual.Kind != JsonTypeInfoKind.Object)
+        {
+            return value;
+        }
+        foreach (var skipped in SkippedMembers.FieldsOf(payload, actual, value))
+        {
+            WarnOfSkippedField.Value?.Invoke(actual.Type, skipped);
+        }
+        if (FirstFieldIfNoneFits(payload, actual, declared.PolymorphismOptions) is { } field)
         {
             RefuseOrWarn(value, actual, field);
         }
         return value;
     }
 
-    // Returns null if a field fits, which is usually the first one, or if the payload has no fields.
-    private static string? FirstFieldIfNoneFits(
-        ReadOnlySpan<byte> payload, JsonTypeInfo type, JsonPolymorphismOptions? polymorphism)
-    {
-        var reader = new Utf8JsonReader(payload, new JsonReaderOptions
+    public static Utf8JsonReader ReaderOf(ReadOnlySpan<byte> payload, JsonTypeInfo type) =>
+        new(payload, new JsonReaderOptions
         {
             AllowTrailingCommas = true,
             CommentHandling = JsonCommentHandling.Skip,
             MaxDepth = type.Options.MaxDepth,
         });
+
+    // Returns null if a field fits, which is usually the first one, or if the payload has no fields.
+    private static string? FirstFieldIfNoneFits(
+        ReadOnlySpan<byte> payload, JsonTypeInfo type, JsonPolymorphismOptions? polymorphism)
+    {
+        var reader = ReaderOf(payload, type);
         string? first = null;
         reader.Read();
         while (reader.Read() && reader.TokenType == JsonTokenType.PropertyName)
@@ -70,7 +83,7 @@ internal static class Payloads
             member => member.IsExtensionData || (field.Equals(member.Name, comparison) && IsFilled(member, type)));
     }
 
-    private static bool IsFilled(JsonPropertyInfo member, JsonTypeInfo type) =>
+    public static bool IsFilled(JsonPropertyInfo member, JsonTypeInfo type) =>
         member.Set is not null
         || member.AssociatedParameter is not null
         || JsonObjectCreationHandling.Populate == (member.ObjectCreationHandling
@@ -100,7 +113,7 @@ internal static class Payloads
     }
 
     // An ignored or computed property holds none. One with a private setter does, although the serializer skips it.
-    private static bool HoldsData(JsonPropertyInfo member, JsonTypeInfo type) =>
+    public static bool HoldsData(JsonPropertyInfo member, JsonTypeInfo type) =>
         member.Get is not null
         && (IsFilled(member, type)
             || (member.AttributeProvider as PropertyInfo)?.GetMethod?.IsDefined(typeof(CompilerGeneratedAttribute))
@@ -113,7 +126,7 @@ internal static class Payloads
         && member.Get!(owner) is var value
         && (value is null || IsZero(value, member.PropertyType));
 
-    private static bool IsZero(object? value, Type type) =>
+    public static bool IsZero(object? value, Type type) =>
         value is not null && type.IsValueType && Nullable.GetUnderlyingType(type) is null
         && value.Equals(RuntimeHelpers.GetUninitializedObject(type));
 }
