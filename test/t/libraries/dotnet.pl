@@ -15,7 +15,7 @@ my %released_commands =
   map { $_ => [ 'dotnet', "$released/$_/bin/Contract/release/Contract.dll" ] } '1.6.0', newest_release();
 
 check_contract(
-	clients => ['efcore'],
+	clients => [qw(efcore efcore_prepared)],
 	command => [ 'dotnet', assembly('Contract') ],
 	released_commands => \%released_commands);
 done_testing();
