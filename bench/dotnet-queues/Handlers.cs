@@ -1,5 +1,6 @@
 // Handlers.dll CONNECTION NATS_URL NAME KIND SIZE: handles events until it is killed.
-// The kinds are queue, batches and direct, as bench/queues/effects.sh describes them.
+// The kinds are queue, batches and direct, as bench/queues/effects.sh describes them, and hooked and inbox.
+// A SIZE of 0 leaves the queue's options at their defaults.
 using System.Globalization;
 using Microsoft.EntityFrameworkCore;
 using Outbox;
@@ -8,14 +9,23 @@ using PgOutbox;
 var (connection, nats, name, kind) = (args[0], args[1], args[2], args[3]);
 var size = int.Parse(args[4], CultureInfo.InvariantCulture);
 var builder = Host.CreateApplicationBuilder();
-builder.Logging.SetMinimumLevel(LogLevel.Warning);
+builder.Logging.SetMinimumLevel(size > 0 ? LogLevel.Warning : LogLevel.Critical);
 builder.Services.AddDbContext<Shop>(options => options.UseNpgsql(connection));
-if (kind == "queue")
+if (kind is "queue" or "hooked")
 {
     builder.Services.AddOutboxQueue<Shop>(name, queue =>
     {
-        queue.Concurrency = size;
-        queue.Timeout = TimeSpan.FromMinutes(1);
+        if (size > 0)
+        {
+            queue.Concurrency = size;
+            queue.Timeout = TimeSpan.FromMinutes(1);
+        }
+#if !RELEASE_1_7_0
+        if (kind == "hooked")
+        {
+            queue.Use((_, next) => next());
+        }
+#endif
         queue.On<Order, TypedHandler>("placed");
     });
 }
@@ -23,10 +33,18 @@ else if (kind == "batches")
 {
     builder.Services.AddOutboxBatchQueue<Shop, Order, BatchHandler>(name, queue =>
     {
-        queue.BatchSize = size;
-        queue.Timeout = TimeSpan.FromMinutes(1);
+        if (size > 0)
+        {
+            queue.BatchSize = size;
+            queue.Timeout = TimeSpan.FromMinutes(1);
+        }
         queue.On<Order>("placed");
     });
+}
+else if (kind == "inbox")
+{
+    builder.Services.AddHostedService(services =>
+        new InboxAlone(services.GetRequiredService<IServiceScopeFactory>(), size));
 }
 else
 {

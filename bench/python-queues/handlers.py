@@ -1,6 +1,8 @@
 """handlers.py QUEUE KIND CLIENT SIZE: handles a queue until it is killed.
 
-bench/sections/python-queues.sh describes the kinds and the clients.
+bench/sections/python-queues.sh describes the kinds and the clients. The kind
+"hooked" has an empty hook. A SIZE of 0 leaves the options at their defaults,
+and tolerates warnings.
 """
 import asyncio
 import importlib
@@ -8,6 +10,7 @@ import logging
 import os
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import Any
 
@@ -68,13 +71,20 @@ async def run_library() -> None:
     else:
         queue = pg_outbox.psycopg.Queue(name, psycopg.connect)
     if kind == "batches":
-        register = queue.on_batch("placed", size=size)
+        register = queue.on_batch("placed", size=size or 100)
         register(ahandle_batch if is_async else handle_batch)
     else:
         queue.on("placed")(ahandle if is_async else handle)
-    logging.getLogger("pg_outbox").addHandler(EndProcess(logging.WARNING))
-    concurrency = CONCURRENCY if kind == "batches" else size
-    async with Worker(queue, concurrency=concurrency, timeout=30) as worker:
+    if kind == "hooked":
+        queue.around(lambda event: nullcontext())
+    if size == 0:
+        level, worker = logging.ERROR, Worker(queue)
+    else:
+        concurrency = CONCURRENCY if kind == "batches" else size
+        level = logging.WARNING
+        worker = Worker(queue, concurrency=concurrency, timeout=30)
+    logging.getLogger("pg_outbox").addHandler(EndProcess(level))
+    async with worker:
         await worker.wait()
 
 

@@ -15,13 +15,13 @@ export function openPool(concurrency) {
 }
 
 // The library outlasts a failure, which would spoil the measurement.
-export function openOutbox(pool, library = { Outbox, pgAdapter }) {
+export function openOutbox(pool, library = { Outbox, pgAdapter }, options = {}) {
 	const fail = message => {
 		console.error(message)
 		process.exit(1)
 	}
 
-	return new library.Outbox(library.pgAdapter(pool), { logger: { warn: fail, error: fail } })
+	return new library.Outbox(library.pgAdapter(pool), { logger: { warn: fail, error: fail }, ...options })
 }
 
 // This is the work of every handler. effects.sh says what the function does.

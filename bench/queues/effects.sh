@@ -131,6 +131,18 @@ subscribe() {
 		-c "SELECT outbox.subscribe_queue('$1', '$durable', subject => '$2')"
 }
 
+# fill_from_stream TYPE MESSAGES: creates the queue of this run, and waits until it has all messages of that type.
+fill_from_stream() {
+	subscribe "$(stream_of "$1")" ''
+	wait_for 120 "SELECT count(*) = $2 FROM outbox.queued_message" || die 'the queue does not fill'
+}
+
+# record_rate FIGURE SKIPPED COUNTED: the rate of so many effects, after the skipped ones.
+record_rate() {
+	record "$1" "$(sql -c "SELECT round((count(*) - 1) / extract(epoch FROM max(at) - min(at)))
+		FROM (SELECT at FROM effects ORDER BY at LIMIT $3 OFFSET $2) e")"
+}
+
 # start_consumer KIND SIZE: leaves the process id in $consumer. The kinds are:
 #
 #   queue, released   handlers of single messages, with the library of this tree or of the release; SIZE at once

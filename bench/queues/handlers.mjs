@@ -1,5 +1,6 @@
-// node handlers.mjs QUEUE KIND SIZE [VERSION]: handles a queue until it is killed.
-// The kinds are queue, released and batches, as effects.sh describes them. VERSION is tree or release.
+// node handlers.mjs QUEUE KIND SIZE [VERSION]: handles a queue until it is killed. VERSION is tree or release.
+// The kinds are queue, released and batches, as effects.sh describes them, and hooked, which has an empty hook.
+// A SIZE of 0 leaves the worker's options at their defaults, and tolerates warnings.
 import { Outbox } from 'pg-outbox-client-released'
 import { pgAdapter } from 'pg-outbox-client-released/pg'
 import { applyEffect, applyEffects, openOutbox, openPool } from './common.mjs'
@@ -7,13 +8,18 @@ import { applyEffect, applyEffects, openOutbox, openPool } from './common.mjs'
 const [queue, kind] = process.argv.slice(2)
 const size = Number(process.argv[4])
 const library = kind === 'released' || process.argv[5] === 'release' ? { Outbox, pgAdapter } : undefined
+const options = {}
+
+if (kind === 'hooked') options.hooks = [(_events, _tx, next) => next()]
+if (size === 0) options.logger = { warn: () => {}, error: console.error }
 
 if (kind === 'batches') {
 	const handle = (messages, db) => applyEffects(db, messages.map(message => message.payload))
+	const outbox = openOutbox(openPool(8), library, options)
 
-	openOutbox(openPool(8), library).workInBatches(queue, handle, { eventTypes: ['placed'], batchSize: size })
+	outbox.workInBatches(queue, handle, { eventTypes: ['placed'], batchSize: size || undefined })
 } else {
-	const outbox = openOutbox(openPool(size), library)
+	const handlers = { placed: (message, db) => applyEffect(db, message.payload) }
 
-	outbox.work(queue, { placed: (message, db) => applyEffect(db, message.payload) }, { concurrency: size })
+	openOutbox(openPool(size || 8), library, options).work(queue, handlers, { concurrency: size || undefined })
 }

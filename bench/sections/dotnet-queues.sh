@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154,SC2034
-# A queue with the package of clients/dotnet. It is compared with the last release, and with Consumer.cs.
+# A queue with the package of clients/dotnet. It is compared with the inbox alone, the last release and Consumer.cs.
 
 # shellcheck source=scripts/dotnet.sh
 . "$WORK/src/scripts/dotnet.sh"
@@ -10,6 +10,8 @@
 
 # .NET compiles hot code a second time, which takes most of a core during a process's first events.
 COMPILING_EVENTS=$(pick 100 3000 6000)
+FIRST_MESSAGES=$(pick 500 3000 3000)
+WARM_UP=$(pick 1000 12000 12000)
 
 # Each build uses one core.
 build_handlers() {
@@ -27,44 +29,44 @@ start_consumer() {
 	local program connection="Host=127.0.0.1;Port=$PGPORT;Database=$PGDATABASE;Username=postgres"
 	program=$(assembly Handlers)
 	[ "$1" != released ] || program=$WORK/dotnet-released/$release/bin/Handlers/release/Handlers.dll
-	dotnet "$program" "$connection" "$NATS_URL" "$durable" "${1/released/queue}" "$2" &
+	dotnet "$program" "$connection;${NPGSQL_OPTIONS:-}" "$NATS_URL" "$durable" "${1/released/queue}" "$2" &
 	consumer=$!
 }
 
-# Each request of the consumer fits into one segment of TCP, so the kernel has counted them.
-count_requests() {
-	ss -HOtinp "dport = :$PGPORT" | grep "pid=$consumer," | grep -o 'data_segs_out:[0-9]*' |
-		awk -F: '{ sum += $2 } END { print sum }'
+# from_warm_process FIGURE KIND [OPTIONS]: records the rate of the first effects, and that of those after the warm-up.
+# The kind "inbox" has the events in memory, and calls inbox_accept() in place of take(). OPTIONS are Npgsql's.
+from_warm_process() {
+	begin_run
+	[ "$2" = inbox ] || fill_from_stream order "$warm_backlog"
+	NPGSQL_OPTIONS=${3:-} start_consumer "$2" "$CONCURRENCY"
+	wait_for_effects "$warm_backlog"
+	stop_consumer
+	check_effects "$1"
+	record_rate "$1_first" 0 "$FIRST_MESSAGES"
+	record_rate "$1" "$WARM_UP" $((warm_backlog - WARM_UP))
+	end_run
 }
 
-# count_round_trips FIGURE CONSUMER...: for each message, without the handler's own.
-# The consumer is frozen before it is idle.
-count_round_trips() {
-	local segments
-	begin_run
-	subscribe SHORT ''
-	start_consumer "${@:2}"
-	wait_for_effects $((short_backlog / 2))
-	kill -STOP "$consumer"
-	segments=$(count_requests)
-	stop_consumer
-	record "$1" "$(sql -c "SELECT round($segments.0 / count(*) - 1, 2) FROM effects")"
+measure_warm_process() {
+	local prepared=MaxAutoPrepare=20
+	forget_events
+	send_events order "$warm_backlog" "$AGGREGATES"
+	each_round in_turns 'from_warm_process floor inbox' 'from_warm_process warm queue' \
+		"from_warm_process prepared_floor inbox $prepared" "from_warm_process prepared queue $prepared"
+	record_ratios ratio_warm warm floor
+	record_ratios ratio_prepared prepared prepared_floor
+	record_ratios ratio_first warm_first floor_first
 }
 
 run_dotnet_queues() {
 	short_backlog=$(pick 1000 3000 20000)
+	warm_backlog=$((WARM_UP + $(pick 1000 6000 20000)))
 	install_release
 	build_handlers
 	send_backlogs
-	each_round in_turns "${rate_turns[@]:0:2}" \
-		"at tree from_nats released short $short_backlog released $CONCURRENCY" "${rate_turns[@]:2}"
-	record_ratios ratio_library tree_single released
-	# The two versions are closer to each other than the machine's noise, so they get as many rounds again.
-	each_round in_turns "${rate_turns[@]:0:2}"
-	at tree count_round_trips released_trips released "$CONCURRENCY"
-	at tree count_round_trips tree_trips queue "$CONCURRENCY"
+	each_round in_turns "${rate_turns[@]}"
 	finish_rates
-	record_ratios ratio_trips tree_trips released_trips
+	measure_warm_process
 	start_both_versions
 	steady_events=$COMPILING_EVENTS go_live release released "$CONCURRENCY"
 	steady_events=$COMPILING_EVENTS go_live tree queue "$CONCURRENCY"
@@ -72,14 +74,21 @@ run_dotnet_queues() {
 	measure_latency release tree
 }
 
-report_libraries() {
-	printf '\n%s\n\n' "**The two libraries**, on this commit's database, with a typed handler and a timeout."
-	table_head library 'single messages/s' "round trips for a message, without the handler's own"
-	table_row "$release" "$(spread released)" "$(median released_trips 2)"
-	table_row 'this commit' "$(spread tree_single)" "$(median tree_trips 2)"
-	target "rate / the library of $release" ratio_library at_least 0.9
-	# The batches of receive() differ a little from run to run.
-	target "round trips for a message / the library of $release" ratio_trips at_most 1.02
+report_warm_process() {
+	cat <<-TEXT
+		**A running service.** $CONCURRENCY handlers take single messages from a filled queue.
+		A process is warm after $WARM_UP messages, and the next $((warm_backlog - WARM_UP)) are counted.
+		"The inbox alone" has the same context and handler, has the messages in memory, and calls \`inbox_accept()\`.
+
+	TEXT
+	table_head '' messages/s 'the inbox alone' '/ the inbox alone'
+	table_row 'a warm process' "$(spread warm)" "$(spread floor)" "$(spread ratio_warm 2)"
+	table_row "the same with \`Max Auto Prepare=20\`" "$(spread prepared)" "$(spread prepared_floor)" \
+		"$(spread ratio_prepared 2)"
+	table_row "the first $FIRST_MESSAGES messages of a process" "$(spread warm_first)" "$(spread floor_first)" \
+		"$(spread ratio_first 2)"
+	target 'warm single messages / the inbox alone' ratio_warm at_least 0.5
+	target 'the same with Max Auto Prepare' ratio_prepared at_least 0.6
 }
 
 report_dotnet_queues() {
@@ -87,13 +96,13 @@ report_dotnet_queues() {
 		## dotnet-queues: handlers in .NET
 
 		Events have about 256 bytes of JSON. Each [handler](../docs/dotnet.md#consume) uses EF Core, and inserts one row.
-		The rates include the time in which a new process compiles its code, so a warm process is faster.
+
 	TEXT
+	report_warm_process
 	describe_rates Consumer.cs
-	printf '%s\n\n' "The first two rows have $((2 * rounds)) rounds."
+	printf '%s\n\n' 'These rates include the time in which a new process compiles its code.'
 	rates_table
 	report_slow_handlers
-	report_libraries
 	printf '\n%s\n' '**Latency**, from the commit of an event to the commit of its effect.'
 	describe_latency
 	printf '%s\n\n' "Each process has handled $COMPILING_EVENTS events before, so its code is compiled."

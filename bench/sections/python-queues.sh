@@ -43,16 +43,12 @@ start_consumer() {
 # The first fifth of the effects is not counted, because the consumer opens its connections then.
 from_table() {
 	begin_run
-	if [ "$5" != inbox ]; then
-		subscribe "$(stream_of "$2")" ''
-		wait_for 120 "SELECT count(*) = $3 FROM outbox.queued_message" || die 'the queue does not fill'
-	fi
+	[ "$5" = inbox ] || fill_from_stream "$2" "$3"
 	start_consumer "${@:5}"
 	wait_for_effects "$4"
 	stop_consumer
 	check_effects "$1"
-	record "$1" "$(sql -c "SELECT round((count(*) - 1) / extract(epoch FROM max(at) - min(at)))
-		FROM (SELECT at FROM effects ORDER BY at LIMIT $4 * 4 / 5 OFFSET $4 / 5) e")"
+	record_rate "$1" $(($4 / 5)) $(($4 * 4 / 5))
 	end_run
 }
 
