@@ -128,7 +128,7 @@ $_->signal('TERM') foreach values %replica_of;
 foreach my $replica (values %replica_of)
 {
 	$replica->finish;
-	is($replica->full_result, 0, 'a replica stops');
+	is(($replica->full_results)[0], 0, 'a replica stops');
 }
 
 is(sql('SELECT DISTINCT kind FROM runs WHERE killed ORDER BY 1'), "export\ntick", 'both kinds of handlers were killed');
