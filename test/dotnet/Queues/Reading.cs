@@ -90,7 +90,7 @@ public sealed class Reading() : QueueTest("extension")
 
         Assert.Equal(2, (await Effects()).Count);
         Assert.Equal(["amount", "lines", "memo"],
-            LoggedFields.Where(field => field.Key == "Field").Select(field => field.Value));
+            LoggedFields.Where(field => field.Key == "Field").Select(field => $"{field.Value}").Order());
     }
 
     [Fact]
