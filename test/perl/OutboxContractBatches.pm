@@ -234,13 +234,13 @@ sub _check_deadlock
 	foreach my $worker (@$workers)
 	{
 		my $calls = 'calls_of_' . $worker->queue;
-		my $deadlock = "DO \$\$ BEGIN IF nextval('$calls') = 1 THEN RAISE deadlock_detected; END IF; END \$\$";
+		my $deadlock = "DO \$\$ BEGIN IF nextval('$calls') <= 2 THEN RAISE deadlock_detected; END IF; END \$\$";
 
 		$worker->sql("CREATE SEQUENCE $calls; GRANT USAGE ON $calls TO app");
 		$worker->put_all(_sound(@all[ 0 .. 2 ]), [ $all[3], [ work(), step(sql => $deadlock) ] ]);
 	}
-	each_is_done($workers, 'a batch deadlocks', @all);
-	each_is($workers, '... and is not halved', sub { join(' ', _sizes($_, @all)) }, '4 1 1 1 1');
+	each_is_done($workers, 'a batch deadlocks, and then one of its messages', @all);
+	each_is($workers, '... and is not halved', sub { join(' ', _sizes($_, @all)) }, '4 1 1 1 1 1');
 	each_is($workers, '... which costs no attempt', sub { $_->attempts_of(@all) }, '1');
 	each_is($workers, '... and one warning says to sort the rows',
 		sub { scalar grep { $_->{log} eq 'warning' && $_->{text} =~ /\bsort/i } $_->lines('log') }, 1);
