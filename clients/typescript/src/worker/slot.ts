@@ -78,13 +78,15 @@ export class Slot<Tx> {
 	}
 
 	private handlerFailed(batch: Batch, attempt: Attempt<Tx>, error: unknown): void {
-		const { giveBacks, batchPause, log } = this.setup
+		const { queue, giveBacks, batchPause, log } = this.setup
 
-		if (attempt.messages.length > 1 && isDeadlock(error)) {
-			batchPause.noteDeadlock()
+		// A single message can be the victim of a batch that still runs.
+		if (queue.isBatched && isDeadlock(error)) {
+			if (attempt.messages.length > 1) batchPause.noteDeadlock()
 			log.batchDeadlocked(attempt.messages, error)
-			// No message is guilty, and each half could deadlock again.
-			if (!asksToWait(error)) return giveBacks.add(batch.abandon())
+			// No message is guilty, and each half could deadlock again. So Park holds only for a single message.
+			const isObeyed = attempt.messages.length > 1 ? asksToWait(error) : steeringOf(error) !== undefined
+			if (!isObeyed) return giveBacks.add(batch.abandon())
 		}
 		const isExcused = attempt.wasAskedToStop && !steeringOf(error)
 		const given = isExcused ? batch.abandon() : batch.failed(error, attempt.wasInterrupted)
