@@ -116,6 +116,7 @@ async function hooksAndTests(pool: Pool, tx: PoolClient, options: OutboxOptions)
 	typeOf(new Outbox(pgAdapter(pool), options)).is<Outbox<Record<string, unknown>, PoolClient>>(true)
 	for (const event of await outbox.withEvents<Events>().enqueuedEvents(tx)) {
 		if (event.eventType === 'placed') typeOf(event.payload).is<{ total: number }>(true)
+		typeOf(event.subject).is<string | null>(true)
 	}
 }
 

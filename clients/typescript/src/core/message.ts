@@ -38,7 +38,8 @@ interface EnqueuedFields {
 	aggregateId: string
 	aggregateVersion: number | null
 	headers: Record<string, string>
-	subject: string
+	/** Is null if the event has the default subject. */
+	subject: string | null
 	notBefore: Date | null
 }
 
