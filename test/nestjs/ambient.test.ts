@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { randomUUID } from 'node:crypto'
 import { after, test } from 'node:test'
+import { TransactionHost } from '@nestjs-cls/transactional'
 import pg from 'pg'
 import { Outbox, Park, type Message } from 'pg-outbox-client'
 import { runOnTransactionCommit } from 'typeorm-transactional'
@@ -71,6 +72,23 @@ test('outside a handler, the service still commits by itself', async () => {
 	await service.write(id)
 	assert.equal(await rowsOf(id), 1)
 })
+
+if (name.startsWith('cls-')) {
+	test("a service joins a test's transaction, and leaves nothing", async () => {
+		const txHost = TransactionHost.getInstance()
+		const id = randomUUID()
+		const event = { aggregateType: 'order', aggregateId: id, eventType: 'placed', payload: {} }
+
+		await assert.rejects(txHost.withTransaction(async () => {
+			await service.write(id)
+			await txHost.withTransaction(() => outbox.enqueue(txHost.tx, event))
+			assert.ok((await outbox.enqueuedEvents(txHost.tx)).some(each => each.aggregateId === id))
+			throw new Error('roll back')
+		}), /roll back/)
+		const events = await observer.query('SELECT FROM outbox.events WHERE aggregate_id = $1', [id])
+		assert.deepEqual([await rowsOf(id), events.rowCount], [0, 0])
+	})
+}
 
 if (name === 'typeorm-transactional') {
 	test('a callback for the commit is refused, and not dropped', async () => {

@@ -42,6 +42,32 @@ test('an order waits while the partner is away', async t => {
 	await until(() => rows(failing, id), [[0, null]])
 })
 
+test('an event without a tenant fails', async () => {
+	const event = { aggregateType: 'order', aggregateId: 'nobody', eventType: 'cancelled', payload: {} }
+	const id = await outbox.putMessage('billing', event)
+	const failing = "SELECT last_error LIKE '%no tenant%' FROM outbox.failing_messages WHERE event_id = $1"
+
+	await until(() => rows(failing, id), [[true]])
+	assert.deepEqual(await rows("SELECT FROM invoices WHERE order_id = 'nobody'"), [])
+})
+
+test("a batch that mixes tenants writes each event's row for its own tenant", async () => {
+	const tenants = ['a', 'a', 'b', 'a', 'b', 'b', 'a']
+
+	for (const [total, tenant] of tenants.entries()) {
+		const event = { aggregateType: 'order', aggregateId: total, eventType: 'placed', payload: total }
+
+		await outbox.putMessage('tenants', { ...event, headers: { tenant } })
+	}
+	await outbox.drainInBatches('tenants', (events, tx) => {
+		const totals = events.map(event => event.payload)
+
+		return tx.query("INSERT INTO invoices SELECT 'batch', unnest($1::numeric[])", [totals])
+	}, { eventTypes: ['placed'] })
+	const written = await rows("SELECT tenant FROM invoices WHERE order_id = 'batch' ORDER BY total")
+	assert.deepEqual(written.flat(), tenants)
+})
+
 test('the probes succeed until the stop', async () => {
 	assert.deepEqual([await probe('/alive'), await probe('/ready')], [200, 200])
 	await worker.stop()

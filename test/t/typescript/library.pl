@@ -324,7 +324,7 @@ $_->() foreach @testing;
 
 	$node{extension}->safe_psql('shop', q{
 		SELECT outbox.subscribe_queue('OUTBOX', name, role => 'app', subject => 'none.>')
-		FROM unnest('{billing, ambient}'::text[]) name;
+		FROM unnest('{billing, tenants, ambient}'::text[]) name;
 		CREATE TABLE invoices (order_id text, total numeric, tenant text DEFAULT current_setting('app.tenant'));
 		GRANT SELECT, INSERT ON invoices TO app;
 		SELECT outbox.grant_reader('app')});
