@@ -89,7 +89,7 @@ public sealed class Wrapping() : QueueTest("extension")
     [Fact]
     public async Task SwallowedSteeringStillHolds()
     {
-        Options = queue => queue.Use((_, next) => Xunit.Record.ExceptionAsync(next));
+        Options = queue => queue.Use(async (_, next) => await Xunit.Record.ExceptionAsync(next));
         var hour = TimeSpan.FromHours(1);
 
         foreach (var error in (Exception[])[new SnoozeException(hour), new RetryAfterException(hour)])
@@ -102,6 +102,48 @@ public sealed class Wrapping() : QueueTest("extension")
         await Put("parked/1");
         await Assert.ThrowsAsync<InvalidOperationException>(() => HandleDue((_, _, _) => throw new ParkException("")));
         Assert.Equal(["f", "f", "t"], await Stored("parked"));
+    }
+
+    [Fact]
+    public async Task ReturnedSteeringActsAsIfItWereThrown()
+    {
+        var hour = TimeSpan.FromHours(1);
+
+        await Put("a/1");
+        await Assert.ThrowsAsync<SnoozeException>(
+            () => HandleDue((_, _, _) => Task.FromResult(new SnoozeException(hour))));
+        await Put("b/1");
+        await Assert.ThrowsAsync<RetryAfterException>(
+            () => HandleDue((_, _, _) => Task.FromResult<object>(new RetryAfterException(hour))));
+        await Put("c/1");
+        Options = queue => queue.Use((_, _) => Task.FromResult<Exception>(new ParkException("")));
+        await Assert.ThrowsAsync<ParkException>(() => HandleDue(Record));
+
+        Assert.Equal(["0 false", "1 false", "1 true"], await Stored("attempts || ' ' || parked"));
+    }
+
+    [Theory, InlineData(false), InlineData(true)]
+    public async Task ASnoozeHidesNoErrorOfAnotherBranch(bool isReturned)
+    {
+        Exception[] errors = [new SnoozeException(TimeSpan.FromHours(1)), new IOException("the disk")];
+        await Put("a/1");
+
+        await Assert.ThrowsAnyAsync<Exception>(() => HandleDue((_, _, _) =>
+            isReturned ? Task.WhenAll(errors.Select(Task.FromException)) : throw new AggregateException(errors)));
+
+        Assert.Equal(["1 true"], await Stored("attempts || ' ' || (last_error LIKE '%the disk%')"));
+    }
+
+    [Fact]
+    public async Task BranchesThatAllSnoozeCostNoAttempt()
+    {
+        var snooze = new SnoozeException(TimeSpan.FromHours(1), innerException: new IOException());
+        await Put("a/1");
+
+        await Assert.ThrowsAsync<AggregateException>(
+            () => HandleDue((_, _, _) => throw new AggregateException(snooze, new FormatException("", snooze))));
+
+        Assert.Equal(["0"], await Stored("attempts"));
     }
 
     private async Task AssertFails(string words, Work work)

@@ -15,9 +15,11 @@ internal sealed class Failure
 
     public Failure(Exception error)
     {
-        var steering = WithCauses(error)
-            .FirstOrDefault(cause => cause is ParkException or RetryAfterException or SnoozeException);
-        var innermost = WithCauses(steering ?? error).First(cause => cause.InnerException is null);
+        var snoozes = OnlySnoozes(error);
+        var steering = WithCauses(error).FirstOrDefault(
+            cause => cause is ParkException or RetryAfterException || (snoozes && cause is SnoozeException));
+        var roots = WithCauses(steering ?? error).Where(cause => cause.InnerException is null).ToList();
+        var innermost = roots.Find(cause => cause is not SnoozeException) ?? roots[0];
         try
         {
             (Error, Reason, Text) = (error, $"{error.Message}", Storable(Describe(error, innermost)));
@@ -69,6 +71,15 @@ internal sealed class Failure
         AggregateException several => several.InnerExceptions.SelectMany(WithCauses).Prepend(error),
         { InnerException: { } cause } => WithCauses(cause).Prepend(error),
         _ => [error],
+    };
+
+    // A snooze reports no error, so one branch's snooze must not stand for another's failure.
+    private static bool OnlySnoozes(Exception error) => error switch
+    {
+        SnoozeException => true,
+        AggregateException { InnerExceptions: [_, ..] branches } => branches.All(OnlySnoozes),
+        { InnerException: { } cause } => OnlySnoozes(cause),
+        _ => false,
     };
 
     private static string Describe(Exception error, Exception innermost)

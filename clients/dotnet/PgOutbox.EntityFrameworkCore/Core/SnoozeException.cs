@@ -2,7 +2,8 @@ namespace PgOutbox;
 
 /// <summary>
 /// A handler throws this to let its message or its batch wait. Its work is rolled back, but no attempt is counted, and
-/// no error is reported. It may be the cause of another exception.
+/// no error is reported. It may be the cause of another exception. Beside another error in an
+/// <see cref="AggregateException"/>, it has no effect.
 /// </summary>
 public sealed class SnoozeException : Exception
 {

@@ -82,7 +82,15 @@ internal sealed class Dispatch(
     // async lambda. That task ends before its work does.
     private async Task AwaitAllAsync(Task task)
     {
-        await task;
+        try
+        {
+            await task;
+        }
+        // An await throws only the first error of Task.WhenAll().
+        catch (SnoozeException) when (task.Exception is { InnerExceptions.Count: > 1 } all)
+        {
+            throw all;
+        }
         foreach (var inner in InnerTasksOf(task))
         {
             await AwaitAllAsync(inner);
@@ -92,6 +100,12 @@ internal sealed class Dispatch(
     private IEnumerable<Task> InnerTasksOf(Task task)
     {
         var result = task.GetType().GetProperty(nameof(Task<>.Result));
+        // Whoever returns one of these exceptions has meant to throw it.
+        if (result is { PropertyType.IsValueType: false } && result.GetValue(task) is Exception steering
+            && steering is SnoozeException or RetryAfterException or ParkException)
+        {
+            return [Task.FromException(steering)];
+        }
         // A result that is declared as another type, such as object, is only data.
         var isWork = result?.PropertyType is { } type && (type == typeof(ValueTask)
             || type.IsAssignableTo(typeof(Task)) || type.IsAssignableTo(typeof(IEnumerable<Task>)));
