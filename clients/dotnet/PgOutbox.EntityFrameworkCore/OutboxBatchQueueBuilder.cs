@@ -47,6 +47,14 @@ public sealed class OutboxBatchQueueBuilder<TPayload> : OutboxQueueOptions
         return Add(aggregateType, eventType, message => message.Read<TEvent>(json));
     }
 
+    /// <inheritdoc cref="OutboxQueueOptions.Use"/>
+    public new OutboxBatchQueueBuilder<TPayload> Use(Func<QueueMiddlewareContext, Func<Task>, Task> middleware) =>
+        (OutboxBatchQueueBuilder<TPayload>)base.Use(middleware);
+
+    /// <inheritdoc cref="OutboxQueueOptions.Use{TMiddleware}"/>
+    public new OutboxBatchQueueBuilder<TPayload> Use<TMiddleware>() where TMiddleware : class, IQueueMiddleware =>
+        (OutboxBatchQueueBuilder<TPayload>)base.Use<TMiddleware>();
+
     internal bool Ignores(QueueMessage message) => IgnoreUnknownTypes && readers.Find(message) is null;
 
     internal QueueBatchItem<TPayload> Read(QueueMessage message)

@@ -51,6 +51,14 @@ public sealed class OutboxQueueBuilder<TContext> : OutboxQueueOptions where TCon
         return Add<TPayload, THandler>(aggregateType, eventType, json);
     }
 
+    /// <inheritdoc cref="OutboxQueueOptions.Use"/>
+    public new OutboxQueueBuilder<TContext> Use(Func<QueueMiddlewareContext, Func<Task>, Task> middleware) =>
+        (OutboxQueueBuilder<TContext>)base.Use(middleware);
+
+    /// <inheritdoc cref="OutboxQueueOptions.Use{TMiddleware}"/>
+    public new OutboxQueueBuilder<TContext> Use<TMiddleware>() where TMiddleware : class, IQueueMiddleware =>
+        (OutboxQueueBuilder<TContext>)base.Use<TMiddleware>();
+
     internal bool Ignores(QueueMessage message) => IgnoreUnknownTypes && handlers.Find(message) is null;
 
     internal Task DispatchAsync(

@@ -2,6 +2,7 @@ using System.Runtime.InteropServices;
 using System.Text.Json;
 using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Hosting;
+using Microsoft.Extensions.Options;
 using PgOutbox;
 
 namespace Recipes.Queues;
@@ -93,12 +94,7 @@ public sealed class Batching() : QueueTest("extension")
     public async Task ThePauseAfterADeadlockDoublesWhileDeadlocksRecur()
     {
         var clock = new Clock();
-        var builder = Host.CreateEmptyApplicationBuilder(settings: null);
-        RecordLog(builder.Logging);
-        builder.Services.AddSingleton(this).AddSingleton<TimeProvider>(clock)
-            .AddDbContext<Depot>(options => Configure(options))
-            .AddOutboxBatchQueue<Depot, int, Deadlocker>(Name, queue => queue.On<int>("paid"));
-        using var host = builder.Build();
+        using var host = NewDeadlockingHost(clock);
         await host.StartAsync();
 
         Assert.True(await TriesABatchAfter(seconds: 0));
@@ -129,6 +125,37 @@ public sealed class Batching() : QueueTest("extension")
                 $"FROM generate_series(1, {messages}) n");
             await WaitUntil(async () => await Stored("id") is []);
         }
+    }
+
+    [Fact]
+    public async Task ASingleMessagesDeadlockCostsABatchHandlerNoAttempt()
+    {
+        using var host = NewDeadlockingHost(pauseClock: null);
+        await Put("a", "paid", "1");
+
+        await Assert.ThrowsAsync<Npgsql.PostgresException>(() => host.Services.HandleDueMessagesAsync(Name));
+
+        Assert.Equal(["0 false"], await Stored("attempts || ' ' || leased"));
+    }
+
+    [Fact]
+    public async Task TheApplicationsClockMayBeScoped()
+    {
+        await Start(Record, configure: services => services.AddScoped<TimeProvider, Clock>());
+        await Put("a/1");
+
+        await WaitForEffects(1);
+    }
+
+    [Fact]
+    public async Task AnErrorThatEndsTheWorkerIsLogged()
+    {
+        using var host = NewDeadlockingHost(new BrokenClock());
+
+        await host.StartAsync();
+
+        await WaitUntil(() => Complaints.Any(line => line.Error is NotSupportedException));
+        await host.StopAsync();
     }
 
     [Fact]
@@ -165,17 +192,43 @@ public sealed class Batching() : QueueTest("extension")
         {
             queue.Timeout = TimeSpan.FromMinutes(1);
             queue.BatchSize = 2;
-            queue.On<Paid>("paid").On<Cancelled>("cancelled");
+            queue.Use((_, next) => next()).On<Paid>("paid").On<Cancelled>("cancelled");
         });
         return builder.Build();
     }
 
+    private IHost NewDeadlockingHost(TimeProvider? pauseClock)
+    {
+        var builder = Host.CreateEmptyApplicationBuilder(settings: null);
+        RecordLog(builder.Logging);
+        builder.Services.AddSingleton(this)
+            .AddDbContext<Depot>(options => Configure(options))
+            .AddOutboxBatchQueue<Depot, int, Deadlocker>(Name, queue => queue.On<int>("paid"));
+        if (pauseClock is not null)
+        {
+            // An application cannot replace this clock.
+            var type = typeof(QueueMessage).Assembly.GetType("PgOutbox.QueueServiceOptions", throwOnError: true)!;
+            var settings = Activator.CreateInstance(type);
+            type.GetProperty("PauseClock")!.SetValue(settings, pauseClock);
+            builder.Services.AddSingleton(
+                typeof(IOptions<>).MakeGenericType(type),
+                Activator.CreateInstance(typeof(OptionsWrapper<>).MakeGenericType(type), settings)!);
+        }
+        return builder.Build();
+    }
+
+    private sealed class BrokenClock : TimeProvider
+    {
+        public override long TimestampFrequency => throw new NotSupportedException();
+    }
+
+    // It deadlocks in each batch of several messages, and at the payload 1.
     private sealed class Deadlocker(Batching test) : IQueueBatchHandler<Depot, int>
     {
         public async Task HandleAsync(
             Depot db, IReadOnlyList<QueueBatchItem<int>> batch, CancellationToken cancellationToken)
         {
-            if (batch.Count > 1)
+            if (batch is not [{ Payload: 0 }])
             {
                 Interlocked.Increment(ref test.deadlocks);
                 await db.Database.ExecuteSqlRawAsync("DO 'BEGIN RAISE deadlock_detected; END'", cancellationToken);

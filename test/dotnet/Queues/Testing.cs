@@ -34,6 +34,8 @@ public sealed class Testing
             .UseContentRoot(AppContext.BaseDirectory)
             .ConfigureServices(services => services
                 .AddDbContext<BillingContext>(options => Configure(options))
-                .AddOutboxQueue<BillingContext>("billing", queue => queue.On<Payment, InvoiceHandler>("paid")));
+                .AddOutboxQueue<BillingContext>("billing", queue => queue
+                    .Use((_, next) => next())
+                    .On<Payment, InvoiceHandler>("paid")));
     }
 }

@@ -27,6 +27,8 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
 
     public void Stopped() => LogStopped(queue);
 
+    public void Crashed(Exception error) => LogCrashed(error, queue);
+
     public void Receiving(int concurrency) => LogReceiving(queue, concurrency);
 
     public void CannotReceive(Exception error) => LogCannotReceive(error, queue, error.Message);
@@ -270,8 +272,8 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
     private partial void LogSnoozed(string queue, Guid messageId, TimeSpan delay, string reason);
 
     [LoggerMessage(EventId = 23, Message =
-        "Queue {Queue}: a batch of {Count} messages has deadlocked, so the worker handles single messages for a " +
-        "while. The handler should sort its rows before it changes them.")]
+        "Queue {Queue}: a batch of {Count} messages has deadlocked. If it had several, the worker handles single " +
+        "messages for a while. The handler should sort its rows before it changes them.")]
     private partial void LogDeadlocked(LogLevel level, Exception error, string queue, int count);
 
     [LoggerMessage(24, LogLevel.Warning,
@@ -288,4 +290,7 @@ internal sealed partial class QueueLog(string queue, ILoggerFactory logs)
         "Queue {Queue}: a payload has the field {Field}, but the serializer cannot set that member of {PayloadType}. " +
         "Give it a public setter or [JsonInclude], or make it a parameter of the constructor.")]
     private partial void LogSkippedField(string queue, string field, Type payloadType);
+
+    [LoggerMessage(27, LogLevel.Error, "The worker of queue {Queue} has failed, and receives no more messages.")]
+    private partial void LogCrashed(Exception error, string queue);
 }

@@ -8,12 +8,15 @@ namespace PgOutbox;
 internal sealed class QueueServiceOptions
 {
     public bool IsDisabled { get; set; }
+
+    // Only our tests replace it. The application's TimeProvider may be scoped, or a mock.
+    public TimeProvider PauseClock { get; set; } = TimeProvider.System;
 }
 
 // Starts and stops the workers of all queues with the host. A test may use the services without a host.
 internal sealed class QueueService(
     IEnumerable<QueueDefinition> queues, IServiceScopeFactory scopes, ILoggerFactory logs,
-    IOptions<QueueServiceOptions> options, IHostApplicationLifetime? host = null, TimeProvider? clock = null)
+    IOptions<QueueServiceOptions> options, IHostApplicationLifetime? host = null)
     : IHostedService, IDisposable
 {
     private static readonly TimeSpan TimeToRollBack = TimeSpan.FromSeconds(5);
@@ -23,7 +26,7 @@ internal sealed class QueueService(
     private Task work = Task.CompletedTask;
 
     public IReadOnlyList<QueueWorker> Workers { get; } =
-        options.Value.IsDisabled ? [] : CreateWorkers(queues, scopes, logs, clock ?? TimeProvider.System);
+        options.Value.IsDisabled ? [] : CreateWorkers(queues, scopes, logs, options.Value.PauseClock);
 
     public bool IsWorking => !work.IsCompleted;
 

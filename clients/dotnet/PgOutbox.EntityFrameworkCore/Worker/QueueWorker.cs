@@ -35,6 +35,11 @@ internal sealed class QueueWorker(
         {
             await Task.Run(() => LoopAsync(stopping, aborting), CancellationToken.None);
         }
+        catch (Exception error)
+        {
+            log.Crashed(error);
+            throw;
+        }
         finally
         {
             (isReceiving, isAlive) = (false, false);

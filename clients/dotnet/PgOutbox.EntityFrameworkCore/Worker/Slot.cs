@@ -84,8 +84,10 @@ internal sealed class Slot(
             log.Snoozed(part[0], wait, failure);
             return new([.. part, .. batch.RemoveAll()], wait) { IsSnooze = true };
         }
+        // A single message can deadlock with a batch that still runs.
+        var isShared = part.Length > 1 || (queue.HasBatches && failure.IsDeadlock && !failure.Parks);
         // The halves would repeat a hang, or call a service that has asked for a pause.
-        if (part.Length > 1 && !hasHung && failure.RetryAfter is null)
+        if (isShared && !hasHung && failure.RetryAfter is null)
         {
             telemetry.Record(messages: 0, failure);
             return AfterSharedFailure(batch, part, failure);
@@ -105,7 +107,10 @@ internal sealed class Slot(
         // The halves would deadlock too, and each deadlock holds its rows for the server's deadlock_timeout.
         if (failure.IsDeadlock)
         {
-            batchPause.NoteDeadlock();
+            if (part.Length > 1)
+            {
+                batchPause.NoteDeadlock();
+            }
             log.Deadlocked(part, failure);
             return new([.. part, .. batch.RemoveAll()]);
         }
