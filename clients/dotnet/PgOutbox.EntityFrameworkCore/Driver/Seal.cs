@@ -60,7 +60,7 @@ internal sealed class Seal
     private bool HasNextUser => connection.Db.ContextId != lease;
 
     public static InvalidOperationException Ended() => new(
-        "The message's transaction has ended, or its connection was lost. A handler must not commit or roll back: " +
+        "The message's transaction has ended, or its connection was lost. A handler or middleware must not end it: " +
         "return to commit, and throw to roll back.");
 
     // Npgsql follows the server's state of the transaction, but shows it only by refusing calls.
