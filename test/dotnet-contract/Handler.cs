@@ -166,7 +166,7 @@ internal sealed class Run(
 
 #if !RELEASE_1_6_0 && !RELEASE_1_7_0
     private Task<int> DeriveAsync(string label) =>
-        db.SaveChangesWithEventAsync("invoice", message.AggregateId, label, new { }, new OutboxEventOptions
+        db.SaveChangesWithEventAndOptionsAsync("invoice", message.AggregateId, label, new { }, new()
         {
             Id = message.DeriveId(label),
             IgnoreDuplicate = true,

@@ -118,7 +118,7 @@ public abstract class Saving(string database) : Edition(database)
     {
         using var proxy = new CommitCutter(true);
         await using var db = Connect(retry: true, port: proxy.Port);
-        AddOrder(db).Raise("placed", 0, new OutboxEventOptions { Id = Guid.NewGuid(), IgnoreDuplicate = true });
+        AddOrder(db).RaiseWithOptions("placed", 0, new() { Id = Guid.NewGuid(), IgnoreDuplicate = true });
 
         await Assert.ThrowsAsync<InvalidOperationException>(() => db.SaveChangesAsync());
 
@@ -133,10 +133,11 @@ public abstract class Saving(string database) : Edition(database)
         await using var db = Connect();
         var order = AddOrder(db);
         var once = new OutboxEventOptions { Id = Guid.NewGuid(), IgnoreDuplicate = true, Priority = 5 };
-        order.Raise("plain", 0, null);
-        order.Raise("once", 0, once);
-        order.Raise("once", 0, once);
-        db.AddEvent(order, Name, "versioned", 0, new OutboxEventOptions { AggregateVersion = 7 });
+        // An overload with options would make this call ambiguous.
+        Producer.Raise(order, "plain", (dynamic)0, null, null);
+        order.RaiseWithOptions("once", 0, once);
+        order.RaiseWithOptions("once", 0, once);
+        db.AddEventWithOptions(order, Name, "versioned", 0, new() { AggregateVersion = 7 });
         await db.SaveChangesWithEventAsync(Name, "z", "alone", 0, null, default);
 
         Assert.Equal(["plain 0", "once 5", "versioned 0 7", "alone 0"], await Query<string>($"""
@@ -144,29 +145,33 @@ public abstract class Saving(string database) : Edition(database)
             WHERE aggregate_type = {Name} ORDER BY position
             """));
         Assert.Throws<PostgresException>(
-            () => db.SaveChangesWithEvent(Name, "z", "twice", 0, once with { IgnoreDuplicate = false }));
+            () => db.SaveChangesWithEventAndOptions(Name, "z", "twice", 0, once with { IgnoreDuplicate = false }));
     }
 
     [Fact]
     public async Task ATestListsTheEventsOfItsTransaction()
     {
-        await using var db = Connect("postgres");
+        await using var db = Connect("postgres", retry: true);
         await db.SaveChangesWithEventAsync(Name, "a", "earlier", 0);
         await Assert.ThrowsAsync<InvalidOperationException>(() => db.ListEnqueuedEventsAsync());
 
-        await using var transaction = await db.Database.BeginTransactionAsync();
-        await PlaceOrderAsync(db);
-        var placed = Assert.Single(await db.ListEnqueuedEventsAsync());
-        Assert.Equal(250, placed.Read<Placed>().Total);
+        await db.Database.CreateExecutionStrategy().ExecuteAsync(async () =>
+        {
+            await using var transaction = await db.Database.BeginTransactionAsync();
+            await PlaceOrderAsync(db);
+            var placed = Assert.Single(await db.ListEnqueuedEventsAsync());
+            Assert.Equal(250, placed.Read<Placed>().Total);
 
-        Assert.Equal((Name, "placed", DateTimeOffset.UnixEpoch), (placed.AggregateType, placed.Type, placed.NotBefore));
-        await db.Database.ExecuteSqlAsync($"SELECT outbox.enqueue({Name}, 'a', 'jsonb', '[1]')");
-        await db.Database.ExecuteSqlAsync($"SELECT outbox.enqueue_bytes({Name}, 'a', 'bytes', '[2]')");
-        Assert.Equal([1, 2], (await db.ListEnqueuedEventsAsync()).Skip(1).Select(listed => listed.Read<int[]>()[0]));
+            Assert.Equal((Name, "placed"), (placed.AggregateType, placed.Type));
+            Assert.Equal(DateTimeOffset.UnixEpoch, placed.NotBefore);
+            await db.Database.ExecuteSqlAsync($"SELECT outbox.enqueue({Name}, 'a', 'jsonb', '[1]')");
+            await db.Database.ExecuteSqlAsync($"SELECT outbox.enqueue_bytes({Name}, 'a', 'bytes', '[2]')");
+            Assert.Equal([1, 2], (await db.ListEnqueuedEventsAsync()).Skip(1).Select(one => one.Read<int[]>()[0]));
+        });
 
         Task PlaceOrderAsync(Shop db)
         {
-            AddOrder(db).Raise("placed", new Placed(250), new OutboxEventOptions { NotBefore = DateTime.UnixEpoch });
+            AddOrder(db).RaiseWithOptions("placed", new Placed(250), new() { NotBefore = DateTime.UnixEpoch });
             return db.SaveChangesAsync();
         }
     }

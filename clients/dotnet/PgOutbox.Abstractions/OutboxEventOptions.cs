@@ -4,7 +4,14 @@ namespace Outbox;
 public sealed record OutboxEventOptions
 {
     /// <summary>The event's id, by default a new one. In a handler, pass the result of DeriveId().</summary>
-    public Guid? Id { get; init; }
+    /// <exception cref="ArgumentException">The id is <see cref="Guid.Empty"/>.</exception>
+    public Guid? Id
+    {
+        get;
+        init => field = value != Guid.Empty
+            ? value
+            : throw new ArgumentException("An event's id must not be Guid.Empty. Is it generated yet?", nameof(Id));
+    }
 
     /// <summary>
     /// Whether the event is left out if one with its <see cref="Id"/> exists. The save's other changes and events are

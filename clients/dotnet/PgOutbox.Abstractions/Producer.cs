@@ -1,4 +1,3 @@
-using System.Runtime.CompilerServices;
 using System.Text.Json;
 using PgOutbox;
 
@@ -19,7 +18,7 @@ public static class Producer
     public static void Raise(
         this IAggregate aggregate, string eventType, object payload, IDictionary<string, string>? headers = null,
         string? aggregateId = null) =>
-        aggregate.Raise(eventType, payload, new OutboxEventOptions { Headers = headers }, aggregateId);
+        aggregate.RaiseWithOptions(eventType, payload, new OutboxEventOptions { Headers = headers }, aggregateId);
 
     /// <summary>Adds an event with options to the next save of a context that tracks this aggregate.</summary>
     /// <param name="aggregate">The entity, which need not be tracked yet.</param>
@@ -27,8 +26,7 @@ public static class Producer
     /// <param name="payload">The body. It is serialized now, with <see cref="Json"/>.</param>
     /// <param name="options">The event's id, headers, delay and so on.</param>
     /// <param name="aggregateId">Replaces the entity's key, as when a line raises an event of its order.</param>
-    [OverloadResolutionPriority(-1)] // A call that passes null as its headers must still compile.
-    public static void Raise(
+    public static void RaiseWithOptions(
         this IAggregate aggregate, string eventType, object payload, OutboxEventOptions options,
         string? aggregateId = null)
     {

@@ -1,4 +1,3 @@
-using System.Runtime.CompilerServices;
 using Microsoft.EntityFrameworkCore;
 using Microsoft.EntityFrameworkCore.Infrastructure;
 using Microsoft.EntityFrameworkCore.Storage;
@@ -34,7 +33,7 @@ public static class OutboxDbContextExtensions
     public static void AddEvent(
         this DbContext db, object entity, string aggregateType, string eventType, object payload,
         IDictionary<string, string>? headers = null, string? aggregateId = null) =>
-        db.AddEvent(
+        db.AddEventWithOptions(
             entity, aggregateType, eventType, payload, new OutboxEventOptions { Headers = headers }, aggregateId);
 
     /// <summary>Adds an event with options to the next save that tracks the entity.</summary>
@@ -45,8 +44,7 @@ public static class OutboxDbContextExtensions
     /// <param name="payload">The body. It is serialized now, with <see cref="Producer.Json"/>.</param>
     /// <param name="options">The event's id, headers, delay and so on.</param>
     /// <param name="aggregateId">Replaces the entity's key, as when an order's event is added to its line.</param>
-    [OverloadResolutionPriority(-1)] // A call that passes null as its headers must still compile.
-    public static void AddEvent(
+    public static void AddEventWithOptions(
         this DbContext db, object entity, string aggregateType, string eventType, object payload,
         OutboxEventOptions options, string? aggregateId = null)
     {
@@ -73,7 +71,7 @@ public static class OutboxDbContextExtensions
     public static int SaveChangesWithEvent(
         this DbContext db, string aggregateType, string aggregateId, string eventType, object payload,
         IDictionary<string, string>? headers = null) =>
-        db.SaveChangesWithEvent(
+        db.SaveChangesWithEventAndOptions(
             aggregateType, aggregateId, eventType, payload, new OutboxEventOptions { Headers = headers });
 
     /// <summary>
@@ -87,8 +85,7 @@ public static class OutboxDbContextExtensions
     /// <param name="payload">The body. It is serialized with <see cref="Producer.Json"/>.</param>
     /// <param name="options">The event's id, headers, delay and so on.</param>
     /// <returns>What SaveChanges() returns.</returns>
-    [OverloadResolutionPriority(-1)]
-    public static int SaveChangesWithEvent(
+    public static int SaveChangesWithEventAndOptions(
         this DbContext db, string aggregateType, string aggregateId, string eventType, object payload,
         OutboxEventOptions options)
     {
@@ -98,16 +95,15 @@ public static class OutboxDbContextExtensions
         return db.SaveChanges();
     }
 
-    /// <inheritdoc cref="SaveChangesWithEvent(DbContext, string, string, string, object, IDictionary{string,string})"/>
+    /// <inheritdoc cref="SaveChangesWithEvent"/>
     public static Task<int> SaveChangesWithEventAsync(
         this DbContext db, string aggregateType, string aggregateId, string eventType, object payload,
         IDictionary<string, string>? headers = null, CancellationToken cancellationToken = default) =>
-        db.SaveChangesWithEventAsync(aggregateType, aggregateId, eventType, payload,
+        db.SaveChangesWithEventAndOptionsAsync(aggregateType, aggregateId, eventType, payload,
             new OutboxEventOptions { Headers = headers }, cancellationToken);
 
-    /// <inheritdoc cref="SaveChangesWithEvent(DbContext, string, string, string, object, OutboxEventOptions)"/>
-    [OverloadResolutionPriority(-1)]
-    public static async Task<int> SaveChangesWithEventAsync(
+    /// <inheritdoc cref="SaveChangesWithEventAndOptions"/>
+    public static async Task<int> SaveChangesWithEventAndOptionsAsync(
         this DbContext db, string aggregateType, string aggregateId, string eventType, object payload,
         OutboxEventOptions options, CancellationToken cancellationToken = default)
     {

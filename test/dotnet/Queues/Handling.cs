@@ -270,6 +270,10 @@ public abstract class Handling(string database) : QueueTest(database)
     }
 
     [Fact]
+    public void AnEmptyIdIsRefused() =>
+        Assert.Throws<ArgumentException>(() => new OutboxEventOptions { Id = Guid.Empty });
+
+    [Fact]
     public void ANegativeOrEndlessSnoozeIsRefused() => Assert.All(
         [TimeSpan.FromTicks(-1), Timeout.InfiniteTimeSpan, TimeSpan.FromDays(361), TimeSpan.MaxValue],
         delay => Assert.Throws<ArgumentOutOfRangeException>(() => new SnoozeException(delay)));
@@ -297,7 +301,7 @@ public abstract class Handling(string database) : QueueTest(database)
         {
             var invoice = db.Add(new Parcel { Test = "invoice", Text = "" }).Entity;
             var options = new OutboxEventOptions { Id = message.DeriveId("billing issued"), IgnoreDuplicate = true };
-            db.AddEvent(invoice, "invoice", "issued", new { Total = 250 }, options, message.AggregateId);
+            db.AddEventWithOptions(invoice, "invoice", "issued", new { Total = 250 }, options, message.AggregateId);
             await db.SaveChangesAsync(cancellationToken);
         }
     }
