@@ -4,12 +4,13 @@ import os
 import re
 import subprocess
 import sys
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from types import SimpleNamespace
 
 from django.db import connections, transaction
 from sqlalchemy import create_engine
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 from sqlalchemy_models import Effect
 
@@ -87,9 +88,24 @@ def test_a_handler_and_its_callback_have_the_tenant_of_their_event(shop, monkeyp
 
 def test_a_hook_gives_the_session_the_schema_of_its_event(shop):
     billing = pg_outbox.sqlalchemy.Queue(shop.queue, sessionmaker(create_engine("postgresql+psycopg://")))
-    exec(printed("pass_transaction"), {"billing": billing, "contextmanager": contextmanager})
+    exec(printed("@contextmanager\ndef in_schema"), {"billing": billing, "contextmanager": contextmanager})
     billing.on("placed")(lambda event, session: session.add(Effect(name=event.headers["tenant"])))
+    check_schemas(shop, billing)
 
+
+def test_a_hook_gives_an_async_session_the_schema_of_its_event(shop):
+    sessions = async_sessionmaker(create_async_engine("postgresql+psycopg://"))
+    billing = pg_outbox.sqlalchemy.AsyncQueue(shop.queue, sessions)
+    exec(printed("async def in_schema"), {"billing": billing, "asynccontextmanager": asynccontextmanager})
+
+    @billing.on("placed")
+    async def handle(event, session):
+        session.add(Effect(name=event.headers["tenant"]))
+
+    check_schemas(shop, billing)
+
+
+def check_schemas(shop, billing):
     shop.connection.execute(f"CREATE SCHEMA {shop.queue} CREATE TABLE effects (name text)")
     put = "SELECT outbox.put_message(%s, 'order', '1', 'placed', '{}', headers => %s)"
     for tenant in shop.queue, "public":

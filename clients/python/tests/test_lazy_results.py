@@ -68,6 +68,8 @@ def test_a_write_of_an_async_session_that_nobody_has_awaited(shop, unawaited):
         row = await session.merge(Effect(name=event.aggregate_id))
         # The worker makes up for this one.
         unawaited(session.commit())
+        if event.aggregate_id == "connection":
+            unawaited(session.connection(execution_options={"schema_translate_map": {None: "acme"}}))
         if event.aggregate_id == "delete":
             unawaited(session.delete(row))
         if event.aggregate_id == "execute":
@@ -77,7 +79,7 @@ def test_a_write_of_an_async_session_that_nobody_has_awaited(shop, unawaited):
         if event.aggregate_id == "aenqueue":
             unawaited(aenqueue(session, "invoice", 1, "issued", {}))
 
-    check(shop, queue, ["aenqueue", "delete", "execute", "scalar"], ["commit"])
+    check(shop, queue, ["aenqueue", "connection", "delete", "execute", "scalar"], ["commit"])
 
 
 @pytest.mark.parametrize("autospec", [None, True])
