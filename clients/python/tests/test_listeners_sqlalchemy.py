@@ -64,7 +64,6 @@ def a_row_after_the_commit(session):
 
 
 COMMITTING = [one_commit, two_commits, a_changed_row, a_savepoint, a_closed_session, a_rollback_at_the_end]
-UNFINISHED = [no_commit, a_row_after_the_commit]
 
 
 def in_an_attribute(sessions, seen):
@@ -133,7 +132,7 @@ def engine():
     engine.dispose()
 
 
-@pytest.mark.parametrize("work", COMMITTING + UNFINISHED)
+@pytest.mark.parametrize("work", [*COMMITTING, no_commit])
 @pytest.mark.parametrize("listen", [in_an_attribute, in_info, growing_in_info])
 def test_listeners_that_keep_their_rows_on_the_session(shop, engine, listen, work):
     compare(shop, engine, listen, work)
@@ -270,3 +269,64 @@ def test_a_dict_that_grows_by_assignment_announces_each_row_once(shop, engine):
         event.listen(sessions, "after_commit", lambda session: seen.extend(session.info.pop("rows")))
 
     compare(shop, engine, listen, two_commits)
+
+
+def built_anew(sessions, seen):
+    """after_commit may not query, so before_commit makes messages of all rows that were flushed."""
+
+    @event.listens_for(sessions, "after_flush")
+    def collect(session, context):
+        session.info.setdefault("flushed", []).extend(names(session.new))
+
+    @event.listens_for(sessions, "before_commit")
+    def prepare(session):
+        session.flush()
+        session.info["messages"] = [{"name": name} for name in session.info.get("flushed", [])]
+
+    @event.listens_for(sessions, "after_commit")
+    def send(session):
+        session.info.pop("flushed", None)
+        seen.extend(message["name"] for message in session.info["messages"])
+
+
+@pytest.mark.parametrize("work", [*COMMITTING, no_commit, a_row_after_the_commit, two_savepoints])
+def test_a_list_that_is_built_anew_announces_each_row_once(shop, engine, work):
+    compare(shop, engine, built_anew, work)
+
+
+def test_a_list_that_is_built_anew_is_not_repeated_for_another_listener(shop, engine):
+    def listen(sessions, seen):
+        built_anew(sessions, seen)
+        in_info(sessions, [])
+
+    compare(shop, engine, listen, two_commits)
+
+
+def test_a_list_that_a_rollback_has_emptied_announces_no_row_twice(shop, engine):
+    sessions, seen = sessionmaker(engine), []
+    built_anew(sessions, seen)
+    event.listen(sessions, "after_rollback", lambda session: session.info.pop("flushed", None))
+    queue = Queue(shop.queue, sessions)
+
+    @queue.on("placed")
+    def handle(event, session):
+        two_savepoints(session)
+        session.begin_nested().rollback()
+
+    shop.put("1")
+    shop.work(queue)
+    assert (shop.effects(), len(seen)) == (["a", "b"], len(set(seen)))
+
+
+def test_a_list_that_grows_has_the_row_after_the_last_commit(shop, engine):
+    compare(shop, engine, growing_in_info, a_row_after_the_commit)
+
+
+def test_a_note_that_never_becomes_empty_arrives_as_the_last_commit_has_left_it(shop, engine):
+    sessions, seen = sessionmaker(engine), []
+    in_info(sessions, seen)
+    queue = Queue(shop.queue, sessions)
+    queue.on("placed")(lambda event, session: a_row_after_the_commit(session))
+    shop.put("1")
+    shop.work(queue)
+    assert (shop.effects(), seen) == (["a", "b"], [["b"]])

@@ -1,4 +1,4 @@
-"""Holds a session's listeners of after_commit back until the real commit, and then shows them each of the handler's.
+"""Holds a session's listeners of after_commit back until the real commit, and then shows them the handler's notes.
 
 An application's listeners of before_commit leave notes for those of after_commit, in `session.info` or in attributes of
 the session. The handler's next commit() can replace these notes, and each commit() expires the rows in them.
@@ -6,12 +6,13 @@ All other values on the session stay as the handler has left them.
 """
 
 from collections.abc import Callable
-from itertools import zip_longest
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 from sqlalchemy.orm import InstanceState, Session
 
 _ATTRIBUTES_OF_SQLALCHEMY = frozenset(dir(Session()))
+_COLLECTIONS = (dict, frozenset, list, set, tuple)
 _MISSING = object()
 
 # The key says whether a note is in `session.info`, and has its name.
@@ -21,20 +22,26 @@ Notes = dict[tuple[bool, Any], object]
 class _Commit(NamedTuple):
     notes: Notes
     rows: list[tuple[InstanceState[Any], dict[str, Any]]]
+    follows_rollback: bool
 
     def restore_rows(self) -> None:
         for state, values in self.rows:
             state.dict.update(values)
 
-    def has_all_items_of(self, earlier: "_Commit") -> bool:
-        return all(_items_of(note) <= _items_of(self.notes.get(key)) for key, note in earlier.notes.items())
+    @property
+    def is_empty(self) -> bool:
+        return all(map(_is_empty, self.notes.values()))
+
+    def has_forgotten(self, earlier: "_Commit") -> bool:
+        """Notes that collect the rows of several commits never become empty again, unless a rollback clears them."""
+        return self.is_empty and not earlier.is_empty and not self.follows_rollback
 
 
-def _items_of(note: object) -> set[int]:
-    """Returns the ids of what a note has collected. A counter or a flag has collected nothing."""
+def _is_empty(note: object) -> bool:
+    """A dict of empty lists is empty too."""
     if isinstance(note, dict):
-        return set(map(id, note)).union(*map(_items_of, note.values()))
-    return set(map(id, note)) if isinstance(note, list | tuple | set | frozenset) else set()
+        return all(isinstance(value, _COLLECTIONS) and not value for value in note.values())
+    return note is None or (isinstance(note, (*_COLLECTIONS, int)) and not note)
 
 
 class _WatchedListeners:
@@ -76,6 +83,7 @@ class HeldListeners:
         self._on_commit = on_commit
         self._commits: list[_Commit] = []
         self._has_expired_rows = False
+        self._follows_rollback = False
         dispatch.after_commit = self
 
     def __call__(self, session: Session) -> None:
@@ -86,23 +94,28 @@ class HeldListeners:
             self._has_expired_rows |= session.expire_on_commit
             if self._has_expired_rows:
                 rows = [(state, dict(state.dict)) for state in session.identity_map.all_states() if not state.expired]
-        self._commits.append(_Commit(self._notes(), rows))
+        self._commits.append(_Commit(self._notes(), rows, self._follows_rollback))
+        self._follows_rollback = False
+
+    def note_rollback(self) -> None:
+        self._follows_rollback = True
 
     def __getattr__(self, name: str) -> Any:
         """A handler can add and remove listeners."""
         return getattr(self._listeners, name)
 
     def run(self) -> None:
-        """Calls the listeners for the last commit, and for each earlier one whose items its successor lacks.
+        """Calls the listeners for the last commit, and for earlier ones only if the notes keep one commit's rows.
 
-        A note that only grew, such as a list, has the rows of several commits. Another call would repeat those.
+        Any other note can have the rows of several commits. Another call would repeat those.
         """
         commits, self._commits = self._commits, []
         shown: Notes = {key: _MISSING for commit in commits for key in commit.notes}
         for commit in commits:
             commit.restore_rows()
-        for commit, following in zip_longest(commits, commits[1:]):
-            if following is None or not following.has_all_items_of(commit):
+        keeps_one_commit = any(later.has_forgotten(earlier) for earlier, later in pairwise(commits))
+        for commit in commits:
+            if commit is commits[-1] or (keeps_one_commit and not commit.is_empty):
                 commit.restore_rows()
                 self._replace_notes(shown, commit.notes)
                 shown = commit.notes
