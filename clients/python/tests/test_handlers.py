@@ -295,3 +295,16 @@ def test_the_pause_of_batches_doubles_only_while_deadlocks_recur(monkeypatch):
         return clock.now - began_at
 
     assert [length_after(seconds) for seconds in (0, 29, 0, 0, 0, 0, 0, 601)] == [30, 60, 120, 240, 480, 600, 600, 30]
+
+
+DEADLOCK = "DO $$ BEGIN RAISE deadlock_detected; END $$"
+
+
+@pytest.mark.parametrize("is_batch", [False, True])
+def test_a_deadlock_of_one_message_costs_an_attempt_only_without_batches(shop, is_batch):
+    queue, statements = Queue(shop.queue, psycopg.connect), [DEADLOCK, "INSERT INTO effects VALUES ('1')"]
+    register = queue.on_batch if is_batch else queue.on
+    register("placed")(lambda events, connection: connection.execute(statements.pop(0)))
+    shop.put("1")
+    shop.work(queue)
+    assert (shop.effects(), list(shop.errors())) == ((["1"], []) if is_batch else ([], ["1"]))
