@@ -174,3 +174,18 @@ def test_a_hook_with_the_session_also_surrounds_the_flush_and_its_listeners(shop
     shop.work(queue)
     assert shop.effects() == ["acme"]
     assert seen == [("before_commit", True), ("before_flush", True), ("after_commit", include_commit)]
+
+
+@pytest.mark.parametrize("error", [Snooze(60), RetryAfter(60), Park("never")])
+@pytest.mark.parametrize("returned_by", ["handler", "hook", "generator"])
+def test_steering_that_is_returned_counts_as_raised(shop, error, returned_by):
+    @contextmanager
+    def generator(event):
+        return error
+        yield
+
+    queue = Queue(shop.queue, psycopg.connect)
+    queue.around({"handler": nullcontext, "hook": lambda event: error, "generator": generator}[returned_by])
+    queue.on("placed")(lambda event, connection: error if returned_by == "handler" else None)
+    with psycopg.connect() as connection, pytest.raises(type(error)):
+        queue.deliver(connection, "order", 1, "placed", {})
