@@ -189,3 +189,31 @@ def test_steering_that_is_returned_counts_as_raised(shop, error, returned_by):
     queue.on("placed")(lambda event, connection: error if returned_by == "handler" else None)
     with psycopg.connect() as connection, pytest.raises(type(error)):
         queue.deliver(connection, "order", 1, "placed", {})
+
+
+@pytest.mark.parametrize("is_batch", [False, True])
+@pytest.mark.parametrize("client", ["psycopg", "sqlalchemy"])
+def test_a_hook_that_resets_in_an_aborted_transaction_hides_no_deadlock(shop, client, is_batch):
+    statements = ["DO $$ BEGIN RAISE deadlock_detected; END $$", "INSERT INTO effects VALUES ('1')"]
+    if client == "psycopg":
+        queue, statement_of = Queue(shop.queue, psycopg.connect), str
+    else:
+        sessions = sessionmaker(create_engine("postgresql+psycopg://"))
+        queue, statement_of = pg_outbox.sqlalchemy.Queue(shop.queue, sessions), text
+
+    @queue.around(pass_transaction=True)
+    @contextmanager
+    def hook(event, transaction):
+        try:
+            yield
+        finally:
+            transaction.execute(statement_of("RESET search_path"))
+
+    register = queue.on_batch if is_batch else queue.on
+    register("placed")(lambda event, transaction: transaction.execute(statement_of(statements.pop(0))))
+    shop.put("1")
+    shop.work(queue)
+    if is_batch:
+        assert (shop.effects(), shop.errors()) == (["1"], {})
+    else:
+        assert "deadlock_detected" in shop.errors()["1"]
