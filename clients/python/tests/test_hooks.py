@@ -217,3 +217,44 @@ def test_a_hook_that_resets_in_an_aborted_transaction_hides_no_deadlock(shop, cl
         assert (shop.effects(), shop.errors()) == (["1"], {})
     else:
         assert "deadlock_detected" in shop.errors()["1"]
+
+
+@pytest.mark.parametrize(("commits_first", "effects", "parked"), [(False, [], ["1"]), (True, ["a"], [])])
+def test_a_rollback_at_the_end_of_a_hook_fails_the_attempt_unless_it_has_committed(
+    shop, commits_first, effects, parked
+):
+    queue = pg_outbox.sqlalchemy.Queue(shop.queue, sessionmaker(create_engine("postgresql+psycopg://")))
+    queue.on("placed")(lambda event, session: session.add(Effect(name="a")))
+
+    @queue.around(pass_transaction=True)
+    @contextmanager
+    def hook(event, session):
+        yield
+        if commits_first:
+            session.commit()
+        session.rollback()
+
+    shop.put("1")
+    shop.work(queue)
+    assert (shop.effects(), list(shop.errors())) == (effects, parked)
+
+
+def test_what_a_hook_notes_at_its_end_reaches_before_commit(shop):
+    sessions = sessionmaker(create_engine("postgresql+psycopg://"))
+    queue = pg_outbox.sqlalchemy.Queue(shop.queue, sessions)
+    queue.on("placed")(lambda event, session: session.info.update(audit=["handler"]))
+
+    def write_audit(session):
+        while session.info["audit"]:
+            session.add(Effect(name=session.info["audit"].pop()))
+
+    @queue.around(pass_transaction=True)
+    @contextmanager
+    def hook(event, session):
+        yield
+        session.info["audit"].append("hook")
+
+    listen(sessions, "before_commit", write_audit)
+    shop.put("1")
+    shop.work(queue)
+    assert shop.effects() == ["handler", "hook"]

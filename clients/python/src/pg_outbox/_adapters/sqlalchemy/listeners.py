@@ -71,6 +71,18 @@ def _notes_of(session: Session) -> Notes:
     return notes | {(True, name): value for name, value in session.info.items()}
 
 
+def contents_of_notes(session: Session) -> list[object]:
+    """Returns the notes and their items, so that a later call also shows a change in place."""
+    contents: list[object] = []
+    for note in _notes_of(session).values():
+        contents.append(note)
+        if isinstance(note, _COLLECTIONS):
+            contents.extend(note)
+        if isinstance(note, dict):
+            contents.extend(note.values())
+    return contents
+
+
 class HeldListeners:
     """Stands in for the listeners of after_commit on one session."""
 
