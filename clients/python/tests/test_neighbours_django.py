@@ -266,3 +266,22 @@ def test_a_hook_and_later_handlers_can_use_a_cursor_in_its_own_thread(shop, capl
     shop.put("1", "2")
     shop.work(queue)
     assert (shop.effects(), shop.errors()) == (["1", "2", "after 1", "after 2"], {})
+
+
+def test_a_hook_can_wrap_the_statements_of_a_handler_and_of_its_callbacks(shop):
+    queue, seen = Queue(shop.queue), []
+
+    def note(execute, sql, values, *arguments):
+        seen.extend(values)
+        return execute(sql, values, *arguments)
+
+    queue.around(lambda event, own: own.execute_wrapper(note), include_commit=True, pass_transaction=True)
+
+    @queue.on("placed")
+    def handle(event):
+        Effect.objects.create(name="a")
+        transaction.on_commit(lambda: Effect.objects.create(name="b"))
+
+    shop.put("1")
+    shop.work(queue)
+    assert (shop.effects(), seen) == (["a", "b"], ["a", "b"])
