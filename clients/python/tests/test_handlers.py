@@ -308,3 +308,22 @@ def test_a_deadlock_of_one_message_costs_an_attempt_only_without_batches(shop, i
     shop.put("1")
     shop.work(queue)
     assert (shop.effects(), list(shop.errors())) == ((["1"], []) if is_batch else ([], ["1"]))
+
+
+def test_a_snooze_hides_no_other_error_of_its_group(shop):
+    queue = Queue(shop.queue, psycopg.connect)
+    errors = {
+        "bug": ExceptionGroup("tasks", [Snooze(60), KeyError("ann")]),
+        "park": ExceptionGroup("tasks", [Snooze(60), Park("never")]),
+        "snoozes": ExceptionGroup("tasks", [Snooze(60), caused(Snooze(60), OSError())]),
+        "caused": caused(Snooze(60), ExceptionGroup("tasks", [OSError()])),
+    }
+
+    @queue.on("placed")
+    def handle(event, connection):
+        raise errors[event.aggregate_id]
+
+    shop.put(*errors)
+    shop.work(queue)
+    causes = {name: error.partition("caused by ")[2] for name, error in shop.errors().items()}
+    assert (causes, sorted(snoozed(shop))) == ({"bug": "KeyError: 'ann'", "park": "Park: never"}, ["caused", "snoozes"])
