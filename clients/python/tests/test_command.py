@@ -227,6 +227,7 @@ def test_the_probes_tell_a_living_worker_from_a_ready_one(project, command):
             with socket.create_connection(("127.0.0.1", port)) as silent:
                 silent.sendall(b"GET /liv")
                 assert [status_of(port, path) for path in ("/livez", "/readyz", "/")] == [200, 503, 404]
+                assert status_of(port, "/readyz?verbose") == 503
             project.connection.execute("SELECT outbox.grant_consumer(%s)", [role])
             project.connection.execute("SELECT outbox.subscribe_queue('OUTBOX', %s, %s)", [project.queue, role])
             deadline = time.monotonic() + 60

@@ -45,7 +45,7 @@ class _Probe(asyncio.Protocol):
             self._transport.abort()
 
     def _status(self) -> HTTPStatus:
-        match self._request.split(maxsplit=2)[1:2]:
+        match self._request.partition(b"?")[0].split(maxsplit=2)[1:2]:
             case [b"/livez"]:
                 is_well = all(worker.is_alive for worker in self._workers)
             case [b"/readyz"]:
