@@ -258,3 +258,14 @@ def test_what_a_hook_notes_at_its_end_reaches_before_commit(shop):
     shop.put("1")
     shop.work(queue)
     assert shop.effects() == ["handler", "hook"]
+
+
+def test_a_registration_that_cannot_work_is_named(shop, queue, caplog):
+    """Version 1.7.0 has accepted such an aggregate type, so it only gets a warning."""
+    with pytest.raises(TypeError, match="around"):
+        queue.around(True)
+    shop.work(queue)
+    assert "aggregate_type" not in caplog.text
+    queue.on("paid", aggregate_type=("order", "parcel"))(lambda event, connection: None)
+    shop.work(queue)
+    assert "aggregate_type" in caplog.text
