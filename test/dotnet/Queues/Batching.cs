@@ -53,7 +53,7 @@ public sealed class Batching() : QueueTest("extension")
     {
         await using var services = NewServices(queue =>
         {
-            queue.On<Cancelled>("cancelled").On<Returned>("parcel", "cancelled");
+            queue.Use((_, next) => next()).On<Cancelled>("cancelled").On<Returned>("parcel", "cancelled");
             Assert.Throws<InvalidOperationException>(() => queue.On<Paid>("parcel", "cancelled"));
             // This call of 1.7.0 passes no JSON options, and names no second type.
             queue.On<Paid>("paid", null);
@@ -192,7 +192,7 @@ public sealed class Batching() : QueueTest("extension")
         {
             queue.Timeout = TimeSpan.FromMinutes(1);
             queue.BatchSize = 2;
-            queue.Use((_, next) => next()).On<Paid>("paid").On<Cancelled>("cancelled");
+            queue.On<Paid>("paid").On<Cancelled>("cancelled");
         });
         return builder.Build();
     }
