@@ -269,3 +269,23 @@ def test_a_registration_that_cannot_work_is_named(shop, queue, caplog):
     queue.on("paid", aggregate_type=("order", "parcel"))(lambda event, connection: None)
     shop.work(queue)
     assert "aggregate_type" in caplog.text
+
+
+def test_a_hook_that_resets_after_a_failed_flush_hides_no_deadlock(shop):
+    sessions = sessionmaker(create_engine("postgresql+psycopg://"))
+    queue = pg_outbox.sqlalchemy.Queue(shop.queue, sessions)
+    statements = ["DO $$ BEGIN RAISE deadlock_detected; END $$", "SELECT"]
+    listen(sessions, "after_flush", lambda session, _: session.execute(text(statements.pop(0))))
+    queue.on_batch("placed")(lambda events, session: session.add(Effect(name="1")))
+
+    @queue.around(pass_transaction=True)
+    @contextmanager
+    def hook(events, session):
+        try:
+            yield
+        finally:
+            session.execute(text("RESET search_path"))
+
+    shop.put("1")
+    shop.work(queue)
+    assert (shop.effects(), shop.errors()) == (["1"], {})
