@@ -32,7 +32,7 @@ def is_union(kind: Any) -> bool:
 
 def is_record(kind: Any) -> bool:
     """It is true for a dataclass and a TypedDict, also that of typing_extensions."""
-    return isinstance(kind, type) and (dataclasses.is_dataclass(kind) or hasattr(kind, "__required_keys__"))
+    return isinstance(kind, type) and (hasattr(kind, "__dataclass_fields__") or hasattr(kind, "__required_keys__"))
 
 
 def is_model(kind: Any) -> bool:

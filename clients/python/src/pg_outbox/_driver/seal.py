@@ -2,6 +2,8 @@
 
 import inspect
 from collections.abc import Callable
+from functools import lru_cache
+from types import FunctionType, MethodType
 from typing import Any
 
 from .transaction import Guard
@@ -16,6 +18,16 @@ def _is_method(target: object, name: str) -> bool:
     """It asks the class, because a method can be written in C, or be replaced by a test's spy."""
     member = getattr(type(target), name, None)
     return callable(member) and not isinstance(member, type)
+
+
+# Each statement asks this, and inspect takes long to answer.
+_is_async_function = lru_cache(maxsize=256)(inspect.iscoroutinefunction)
+
+
+def _is_async(method: Callable[..., Any]) -> bool:
+    if isinstance(method, MethodType) and isinstance(method.__func__, FunctionType):
+        return _is_async_function(method.__func__)
+    return inspect.iscoroutinefunction(method)
 
 
 class SealedConnection:
@@ -48,7 +60,7 @@ class SealedConnection:
         value = getattr(self._target, name)
         if not _is_method(self._target, name):
             return value
-        return self._guard_async(name, value) if inspect.iscoroutinefunction(value) else self._guard(name, value)
+        return self._guard_async(name, value) if _is_async(value) else self._guard(name, value)
 
     def _guard(self, name: str, method: Callable[..., Any]) -> Callable[..., Any]:
         def call(*arguments: Any, **options: Any) -> Any:
