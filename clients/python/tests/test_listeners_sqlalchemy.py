@@ -1,4 +1,4 @@
-"""The listeners of a session see in a handler what they see in a request with the same code and a final commit."""
+"""The listeners of a session see in a handler what they see in a request with the same code, which commits the rest."""
 
 import pytest
 from sqlalchemy import create_engine, event, insert
@@ -107,12 +107,13 @@ def each_call(sessions, seen):
         event.listen(sessions, name, lambda *_, name=name: seen.append(name))
 
 
-def compare(shop, engine, listen, work):
+def compare(shop, engine, listen, work, *, has_committed=False):
     sessions, seen = sessionmaker(engine), []
     listen(sessions, seen)
     with sessions() as session:
         work(session)
-        session.commit()
+        if not (has_committed or work in COMMITTING):
+            session.commit()
     in_request = seen.copy(), shop.effects()
     seen.clear()
     shop.connection.execute("DELETE FROM effects")
@@ -169,7 +170,7 @@ def test_the_listeners_of_an_async_session(shop):
 
     shop.put("1")
     shop.work(queue)
-    assert seen == [["a"], ["b"], []]
+    assert seen == [["a"], ["b"]]
 
 
 def test_a_listener_reads_the_rows_of_a_tenant(shop, engine):
@@ -180,7 +181,7 @@ def test_a_listener_reads_the_rows_of_a_tenant(shop, engine):
         session.add(Effect(name="a"))
         session.commit()
 
-    compare(shop, engine, in_info, work)
+    compare(shop, engine, in_info, work, has_committed=True)
 
 
 def test_a_write_to_another_database_after_the_last_commit_is_kept(shop, engine, other_database):
@@ -330,3 +331,14 @@ def test_a_note_that_never_becomes_empty_arrives_as_the_last_commit_has_left_it(
     shop.put("1")
     shop.work(queue)
     assert (shop.effects(), seen) == (["a", "b"], [["b"]])
+
+
+def test_a_listener_without_notes_runs_once_for_one_commit(shop):
+    sessions, calls = sessionmaker(create_engine("postgresql+psycopg://")), []
+    in_an_attribute(sessions, [])
+    event.listen(sessions, "after_commit", calls.append)
+    queue = Queue(shop.queue, sessions)
+    queue.on("placed")(lambda _, session: one_commit(session))
+    shop.put("1")
+    shop.work(queue)
+    assert (shop.effects(), len(calls)) == (["a"], 1)

@@ -117,7 +117,7 @@ class HeldListeners:
         return getattr(self._listeners, name)
 
     def run(self) -> None:
-        """Calls the listeners for the last commit, and for earlier ones only if the notes keep one commit's rows.
+        """Calls the listeners for the last commit, or for each that has notes if those keep one commit's rows.
 
         Any other note can have the rows of several commits. Another call would repeat those.
         """
@@ -126,12 +126,12 @@ class HeldListeners:
         for commit in commits:
             commit.restore_rows()
         keeps_one_commit = any(later.has_forgotten(earlier) for earlier, later in pairwise(commits))
-        for commit in commits:
-            if commit is commits[-1] or (keeps_one_commit and not commit.is_empty):
-                commit.restore_rows()
-                self._replace_notes(shown, commit.notes)
-                shown = commit.notes
-                self._listeners(self._session)
+        announced = [commit for commit in commits if not commit.is_empty] if keeps_one_commit else commits[-1:]
+        for commit in announced:
+            commit.restore_rows()
+            self._replace_notes(shown, commit.notes)
+            shown = commit.notes
+            self._listeners(self._session)
 
     def _notes(self) -> Notes:
         assigned = self._before_commit.assigned
