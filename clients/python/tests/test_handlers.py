@@ -301,13 +301,30 @@ DEADLOCK = "DO $$ BEGIN RAISE deadlock_detected; END $$"
 
 
 @pytest.mark.parametrize("is_batch", [False, True])
-def test_a_deadlock_of_one_message_costs_an_attempt_only_without_batches(shop, is_batch):
-    queue, statements = Queue(shop.queue, psycopg.connect), [DEADLOCK, "INSERT INTO effects VALUES ('1')"]
+def test_a_lone_message_that_always_deadlocks_is_parked(shop, is_batch):
+    queue = Queue(shop.queue, psycopg.connect)
     register = queue.on_batch if is_batch else queue.on
-    register("placed")(lambda events, connection: connection.execute(statements.pop(0)))
+    calls = iter(range(3))
+    register("placed")(lambda events, connection: connection.execute(DEADLOCK if next(calls) < 2 else "SELECT"))
     shop.put("1")
     shop.work(queue)
-    assert (shop.effects(), list(shop.errors())) == ((["1"], []) if is_batch else ([], ["1"]))
+    assert list(shop.errors()) == ["1"]
+
+
+def test_park_holds_for_a_single_message_that_deadlocks_during_the_pause(shop):
+    queue, sizes = Queue(shop.queue, psycopg.connect), []
+
+    @queue.on_batch("placed")
+    def handle(events, connection):
+        sizes.append(len(events))
+        try:
+            connection.execute(DEADLOCK if len(sizes) <= 3 else "SELECT")
+        except psycopg.errors.DeadlockDetected as error:
+            raise Park("no stock") from error
+
+    shop.put("1", "2")
+    shop.work(queue)
+    assert (sizes, sorted(shop.errors())) == ([2, 1, 1], ["1", "2"])
 
 
 def test_a_snooze_hides_no_other_error_of_its_group(shop):

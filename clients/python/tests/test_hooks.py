@@ -193,8 +193,9 @@ def test_steering_that_is_returned_counts_as_raised(shop, error, returned_by):
 
 @pytest.mark.parametrize("is_batch", [False, True])
 @pytest.mark.parametrize("client", ["psycopg", "sqlalchemy"])
-def test_a_hook_that_resets_in_an_aborted_transaction_hides_no_deadlock(shop, client, is_batch):
-    statements = ["DO $$ BEGIN RAISE deadlock_detected; END $$", "INSERT INTO effects VALUES ('1')"]
+def test_a_hook_that_resets_in_an_aborted_transaction_hides_no_deadlock(shop, caplog, client, is_batch):
+    statements = ["DO $$ BEGIN RAISE deadlock_detected; END $$"]
+    statements += [f"INSERT INTO effects VALUES ('{name}')" for name in "12"]
     if client == "psycopg":
         queue, statement_of = Queue(shop.queue, psycopg.connect), str
     else:
@@ -211,10 +212,11 @@ def test_a_hook_that_resets_in_an_aborted_transaction_hides_no_deadlock(shop, cl
 
     register = queue.on_batch if is_batch else queue.on
     register("placed")(lambda event, transaction: transaction.execute(statement_of(statements.pop(0))))
-    shop.put("1")
+    shop.put("1", "2")
     shop.work(queue)
     if is_batch:
-        assert (shop.effects(), shop.errors()) == (["1"], {})
+        assert (shop.effects(), shop.errors()) == (["1", "2"], {})
+        assert "sort" in caplog.text
     else:
         assert "deadlock_detected" in shop.errors()["1"]
 
@@ -271,12 +273,15 @@ def test_a_registration_that_cannot_work_is_named(shop, queue, caplog):
     assert "aggregate_type" in caplog.text
 
 
-def test_a_hook_that_resets_after_a_failed_flush_hides_no_deadlock(shop):
+def test_a_hook_that_resets_after_a_failed_flush_hides_no_deadlock(shop, caplog):
     sessions = sessionmaker(create_engine("postgresql+psycopg://"))
     queue = pg_outbox.sqlalchemy.Queue(shop.queue, sessions)
-    statements = ["DO $$ BEGIN RAISE deadlock_detected; END $$", "SELECT"]
+    statements = ["DO $$ BEGIN RAISE deadlock_detected; END $$", "SELECT", "SELECT"]
     listen(sessions, "after_flush", lambda session, _: session.execute(text(statements.pop(0))))
-    queue.on_batch("placed")(lambda events, session: session.add(Effect(name="1")))
+
+    @queue.on_batch("placed")
+    def handle(events, session):
+        session.add_all(Effect(name=event.aggregate_id) for event in events)
 
     @queue.around(pass_transaction=True)
     @contextmanager
@@ -286,6 +291,25 @@ def test_a_hook_that_resets_after_a_failed_flush_hides_no_deadlock(shop):
         finally:
             session.execute(text("RESET search_path"))
 
+    shop.put("1", "2")
+    shop.work(queue)
+    assert (shop.effects(), shop.errors()) == (["1", "2"], {})
+    assert "sort" in caplog.text
+
+
+def test_a_hook_may_remove_its_note_at_its_end(shop):
+    sessions, users = sessionmaker(create_engine("postgresql+psycopg://")), []
+    queue = pg_outbox.sqlalchemy.Queue(shop.queue, sessions)
+    queue.on("placed")(lambda event, session: session.add(Effect(name="a")))
+
+    @queue.around(pass_transaction=True)
+    @contextmanager
+    def hook(event, session):
+        session.info["user"] = "billing"
+        yield
+        del session.info["user"]
+
+    listen(sessions, "before_commit", lambda session: users.append(session.info["user"]))
     shop.put("1")
     shop.work(queue)
-    assert (shop.effects(), shop.errors()) == (["1"], {})
+    assert (shop.effects(), users) == (["a"], ["billing"])

@@ -128,14 +128,14 @@ public sealed class Batching() : QueueTest("extension")
     }
 
     [Fact]
-    public async Task ASingleMessagesDeadlockCostsABatchHandlerNoAttempt()
+    public async Task ASingleMessagesDeadlockOutsideAPauseCostsAnAttempt()
     {
         using var host = NewDeadlockingHost(pauseClock: null);
         await Put("a", "paid", "1");
 
         await Assert.ThrowsAsync<Npgsql.PostgresException>(() => host.Services.HandleDueMessagesAsync(Name));
 
-        Assert.Equal(["0 false"], await Stored("attempts || ' ' || leased"));
+        Assert.Equal(["1 false"], await Stored("attempts || ' ' || leased"));
     }
 
     [Fact]

@@ -84,8 +84,8 @@ internal sealed class Slot(
             log.Snoozed(part[0], wait, failure);
             return new([.. part, .. batch.RemoveAll()], wait) { IsSnooze = true };
         }
-        // A single message can deadlock with a batch that still runs.
-        var isShared = part.Length > 1 || (queue.HasBatches && failure.IsDeadlock && !failure.Parks);
+        // During a pause, a single message can deadlock with a batch that still runs.
+        var isShared = part.Length > 1 || (failure.IsDeadlock && !failure.Parks && batchPause.IsOn);
         // The halves would repeat a hang, or call a service that has asked for a pause.
         if (isShared && !hasHung && failure.RetryAfter is null)
         {

@@ -78,10 +78,10 @@ export class Slot<Tx> {
 	}
 
 	private handlerFailed(batch: Batch, attempt: Attempt<Tx>, error: unknown): void {
-		const { queue, giveBacks, batchPause, log } = this.setup
+		const { giveBacks, batchPause, log } = this.setup
 
-		// A single message can be the victim of a batch that still runs.
-		if (queue.isBatched && isDeadlock(error)) {
+		// During a pause, a single message can be the victim of a batch that still runs.
+		if (isDeadlock(error) && (attempt.messages.length > 1 || batchPause.isActive)) {
 			if (attempt.messages.length > 1) batchPause.noteDeadlock()
 			log.batchDeadlocked(attempt.messages, error)
 			// No message is guilty, and each half could deadlock again. So Park holds only for a single message.
