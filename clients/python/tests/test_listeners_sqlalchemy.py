@@ -342,3 +342,20 @@ def test_a_listener_without_notes_runs_once_for_one_commit(shop):
     shop.put("1")
     shop.work(queue)
     assert (shop.effects(), len(calls)) == (["a"], 1)
+
+
+def test_a_listener_sees_a_change_that_follows_the_last_commit(shop):
+    sessions, row, seen = sessionmaker(create_engine("postgresql+psycopg://")), Effect(name="a"), []
+    in_an_attribute(sessions, [])
+    event.listen(sessions, "after_commit", lambda session: seen.append(row.name))
+    queue = Queue(shop.queue, sessions)
+
+    @queue.on("placed")
+    def handle(_, session):
+        session.add(row)
+        session.commit()
+        row.name = "b"
+
+    shop.put("1")
+    shop.work(queue)
+    assert (shop.effects(), seen) == (["b"], ["b"])

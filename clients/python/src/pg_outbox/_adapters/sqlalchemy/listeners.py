@@ -37,6 +37,11 @@ class _Commit(NamedTuple):
         return self.is_empty and not earlier.is_empty and not self.follows_rollback
 
 
+def _restore_rows(commits: list[_Commit]) -> None:
+    for commit in commits:
+        commit.restore_rows()
+
+
 def _is_empty(note: object) -> bool:
     """A dict of empty lists is empty too."""
     if isinstance(note, dict):
@@ -123,12 +128,12 @@ class HeldListeners:
         """
         commits, self._commits = self._commits, []
         shown: Notes = {key: _MISSING for commit in commits for key in commit.notes}
-        for commit in commits:
-            commit.restore_rows()
+        _restore_rows(commits)
         keeps_one_commit = any(later.has_forgotten(earlier) for earlier, later in pairwise(commits))
         announced = [commit for commit in commits if not commit.is_empty] if keeps_one_commit else commits[-1:]
         for commit in announced:
-            commit.restore_rows()
+            # The last call also stands for the later commits, which can have changed the rows.
+            _restore_rows(commits if commit is announced[-1] else [commit])
             self._replace_notes(shown, commit.notes)
             shown = commit.notes
             self._listeners(self._session)
