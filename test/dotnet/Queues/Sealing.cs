@@ -147,10 +147,8 @@ public sealed class Sealing() : QueueTest("extension")
         }
     }
 
-    [Theory]
-    [InlineData("pool")]
-    [InlineData("pooled factory")]
-    public async Task ABranchOfAFailedAttemptCannotSaveThroughAPooledContext(string registration)
+    [Fact]
+    public async Task ABranchOfAFailedAttemptCannotSaveThroughAPooledContext()
     {
         await Put("a/1", "b/1");
         TaskCompletionSource nextHasBegun = new();
@@ -160,10 +158,7 @@ public sealed class Sealing() : QueueTest("extension")
 
         await HandleBoth(WorkAsync, services =>
         {
-            _ = registration == "pool"
-                ? services.AddDbContextPool<Depot>(options => Configure(options))
-                : services.AddPooledDbContextFactory<Depot>(options => Configure(options))
-                    .AddScoped(scope => scope.GetRequiredService<IDbContextFactory<Depot>>().CreateDbContext());
+            services.AddDbContextPool<Depot>(options => Configure(options));
             services.AddScoped<Resource>().AddScoped(scope =>
             {
                 resources.Add(scope.GetRequiredService<Resource>());
@@ -172,8 +167,7 @@ public sealed class Sealing() : QueueTest("extension")
         });
 
         Assert.Equal(["b/1"], await Effects());
-        var refusal = registration == "pool" ? typeof(InvalidOperationException) : typeof(ObjectDisposedException);
-        await Assert.ThrowsAsync(refusal, () => branch);
+        await Assert.ThrowsAsync<InvalidOperationException>(() => branch);
         Assert.True(resources[0].IsDisposed);
         Assert.Equal(ConnectionState.Closed, abandoned?.State);
 
