@@ -73,6 +73,15 @@ like(first_answer('production'), qr/another source/, 'a sidecar of the original 
 bridge('production', 'shop');
 wait_bridge($node, 'production', q{state = 'active'}) or die 'not active';
 
+# This is the moment after the commit of bridge(), before the worker is restarted.
+on('production', q{ALTER TABLE outbox.bridge_source DISABLE TRIGGER outbox_changed;
+	UPDATE outbox.bridge_source SET conninfo = conninfo || ' dbname=staging';
+	ALTER TABLE outbox.bridge_source ENABLE TRIGGER outbox_changed});
+ok(wait_until(20, sub { on('production', 'SELECT last_error FROM outbox.bridge_status') =~ /another source/ }),
+	'the connection to the old source does not answer for the new one');
+bridge('production', 'shop');
+wait_bridge($node, 'production', q{state = 'active'}) or die 'not active';
+
 # Another stream, as with a snapshot or a rolling deploy
 add_sidecar('next', 'NEXT', 'shop');
 my ($remedy) = first_answer('next') =~ /(SELECT outbox.source_confirm\('NEXT'\))/;
