@@ -1965,11 +1965,139 @@ SELECT 'owner', 'ALL',
     unnest('{bridge_saved, from_hex, restart_workers, bridge_configuration, bridge_configure,
              bridge_take_mark}'::name[]), '1.3.0';
 
+-- ---- sql/update/1.8.0/runs.sql
+
+-- Each row of an earlier release is a run of one event.
+ALTER TABLE outbox.bridge_event ADD COLUMN count integer NOT NULL DEFAULT 1 CHECK (count BETWEEN 1 AND 1000);
+
 -- ---- sql/install/bridge/outcomes.sql
 
+CREATE FUNCTION outbox.bridge_outcomes_of(first bigint, count integer, reported_failure timestamptz)
+RETURNS TABLE ("position" bigint, has_changed boolean, outcome text) LANGUAGE sql STABLE
+BEGIN ATOMIC
+    SELECT e.position, d.position IS NOT NULL AND d.failed_at IS DISTINCT FROM reported_failure, CASE
+        WHEN d.state = 'd' OR d.state IS NULL AND outbox.settled_at(e.position) IS NOT NULL THEN 'published'
+        WHEN d.state = 'x' OR e.position IN (SELECT q.position FROM outbox.request q WHERE q.kind = 'x')
+            THEN 'discarded'
+        WHEN d.state IS NULL AND e.position <= (SELECT coalesce(max(w.position), 0) FROM outbox.watermark w)
+            AND NOT EXISTS (SELECT FROM outbox.log l WHERE l.position = e.position OFFSET 0) THEN 'removed'
+        ELSE 'unfinished' END
+    FROM generate_series(first, first + (count - 1)) e (position)
+    LEFT JOIN LATERAL (SELECT f.position, f.state, f.failed_at FROM outbox.delivery f
+                       WHERE f.position = e.position OFFSET 0) d ON true;
+END;
+COMMENT ON FUNCTION outbox.bridge_outcomes_of IS 'what has become of each event of a run';
+CREATE OR REPLACE FUNCTION outbox.bridge_outcomes()
+RETURNS TABLE (receipt bigint, n bigint, "position" bigint, has_changed boolean, outcome text)
+LANGUAGE sql STABLE SET jit = off
+BEGIN ATOMIC
+    SELECT b.receipt, b.n + (o.position - b.position), o.position, o.has_changed, o.outcome
+    FROM outbox.bridge_event b, outbox.bridge_outcomes_of(b.position, b.count, b.failed_at) o;
+END;
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'bridge_is_saved', NULL, '1.3.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{bridge_event, bridge_outcomes, bridge_drop, bridge_restore}'::name[]), '1.3.0';
+INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'bridge_outcomes_of', NULL, '1.8.0');
+
+-- ---- sql/install/bridge/runs.sql
+
+CREATE FUNCTION outbox.settled_runs(first bigint, count integer)
+RETURNS TABLE ("position" bigint, count integer, is_settled boolean)
+LANGUAGE c STABLE STRICT ROWS 1 AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_settled_runs'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'settled_runs' AND prosrc = 'outbox_library_version';
+COMMENT ON FUNCTION outbox.settled_runs IS 'splits consecutive positions into runs that are in the ledger, or are not';
+CREATE FUNCTION outbox.bridge_news()
+RETURNS TABLE (receipt bigint, n bigint, "position" bigint, count integer, outcome text) LANGUAGE sql STABLE
+BEGIN ATOMIC
+    -- A piece is a part of a run that the ledger has, or lacks. It is plain if the ledger tells all about it:
+    -- none of its events has failed, and none can have been discarded or removed.
+    WITH pieces AS MATERIALIZED (
+        SELECT b.receipt, b.n + (r.position - b.position) AS n, r.position, r.count, r.is_settled, b.failed_at,
+               NOT EXISTS (SELECT FROM outbox.delivery d
+                           WHERE d.position BETWEEN r.position AND r.position + (r.count - 1))
+               AND (r.is_settled
+                    OR r.position > (SELECT coalesce(max(w.position), 0) FROM outbox.watermark w)
+                       AND NOT EXISTS (SELECT FROM outbox.request q WHERE q.kind = 'x')) AS is_plain
+        FROM outbox.bridge_event b, outbox.settled_runs(b.position, b.count) r)
+    SELECT p.receipt, p.n, p.position, p.count, 'published'
+    FROM pieces p
+    WHERE p.is_plain AND p.is_settled
+    UNION ALL
+    SELECT p.receipt, p.n + (o.position - p.position), o.position, 1, o.outcome
+    FROM pieces p, outbox.bridge_outcomes_of(p.position, p.count, p.failed_at) o
+    WHERE NOT p.is_plain AND (o.outcome <> 'unfinished' OR o.has_changed);
+END;
+COMMENT ON FUNCTION outbox.bridge_news() IS 'the runs of events whose outcome or failure the source does not know';
+CREATE FUNCTION outbox.bridge_list_outcomes(OUT outcomes jsonb, OUT events bigint, OUT is_whole boolean)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off
+SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+    most CONSTANT integer := 5000;
+BEGIN
+    WITH news AS (
+        SELECT * FROM outbox.bridge_news() LIMIT most),
+    -- Neighbours form one run if their positions are equally far from their numbers.
+    merged AS (
+        SELECT c.receipt, c.outcome, f.failed_at, f.failure,
+               CASE WHEN c.outcome = 'published' AND c.position > 0 THEN c.position - c.n END AS distance,
+               range_agg(int8range(c.n, c.n + c.count)) AS numbers
+        FROM news c
+        LEFT JOIN LATERAL (
+            SELECT d.failed_at, encode(convert_to((to_jsonb(d) || (
+                       SELECT jsonb_build_object('event_id', l.event_id) FROM outbox.log l WHERE l.position = d.position
+                   ))::text, 'UTF8'), 'hex') AS failure
+            FROM outbox.delivery d
+            WHERE d.position = c.position AND c.outcome = 'unfinished' OFFSET 0) f ON true
+        GROUP BY 1, 2, 3, 4, 5),
+    listed AS (
+        SELECT m.receipt, m.outcome, m.failed_at, m.failure,
+               range_agg(run) AS numbers,
+               sum(upper(run) - lower(run)) AS count,
+               jsonb_agg(ARRAY[lower(run), lower(run) + m.distance, upper(run) - lower(run)] ORDER BY run)
+                   FILTER (WHERE m.distance IS NOT NULL) AS runs
+        FROM merged m, unnest(m.numbers) run
+        GROUP BY 1, 2, 3, 4)
+    SELECT jsonb_agg(o), coalesce(sum(o.count), 0), (SELECT count(*) FROM news) < most
+    INTO outcomes, events, is_whole
+    FROM listed o;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_list_outcomes() IS 'part of outbox.bridge_report(): the outcomes for the source';
+CREATE FUNCTION outbox.bridge_note_reported(outcomes jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    o record;
+BEGIN
+    FOR o IN
+        SELECT * FROM jsonb_to_recordset(outcomes)
+            x (receipt bigint, outcome text, numbers int8multirange, failed_at timestamptz)
+    LOOP
+        -- Two numbers share a failure if the log took them for one event. The source has recorded it for the first.
+        IF o.outcome = 'unfinished' THEN
+            o.numbers := int8multirange(int8range(lower(o.numbers), lower(o.numbers) + 1));
+        END IF;
+        WITH touched AS (
+            DELETE FROM outbox.bridge_event b
+            WHERE b.receipt = o.receipt AND int8range(b.n, b.n + b.count) && o.numbers
+              -- These bounds are for the index.
+              AND b.n < upper(o.numbers)
+              AND b.n >= (SELECT coalesce(max(f.n), lower(o.numbers)) FROM outbox.bridge_event f
+                          WHERE f.receipt = o.receipt AND f.n <= lower(o.numbers))
+            RETURNING b.n, b.position, b.failed_at, int8multirange(int8range(b.n, b.n + b.count)) AS numbers),
+        kept (n, position, failed_at, run) AS (
+            SELECT t.n, t.position, t.failed_at, unnest(t.numbers - o.numbers) FROM touched t
+            UNION ALL
+            SELECT t.n, t.position, o.failed_at, unnest(o.numbers) FROM touched t WHERE o.outcome = 'unfinished')
+        INSERT INTO outbox.bridge_event (receipt, n, position, failed_at, count)
+        SELECT o.receipt, lower(k.run), k.position + (lower(k.run) - k.n), k.failed_at, upper(k.run) - lower(k.run)
+        FROM kept k;
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_note_reported IS
+'part of outbox.bridge_advance(): notes that the source has recorded these outcomes';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{settled_runs, bridge_news, bridge_list_outcomes, bridge_note_reported}'::name[]),
+       '1.8.0';
 
 -- ---- sql/install/bridge/bridge.sql
 
@@ -2029,6 +2157,101 @@ SELECT 'owner', 'ALL', unnest('{bridge_is_denied, denial_findings}'::name[]), '1
 
 -- ---- sql/install/bridge/worker.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge_report(with_health boolean, OUT report jsonb, OUT is_whole boolean)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    urgent CONSTANT integer := 1000;  -- A backfill may be waiting for so many outcomes.
+    outcomes jsonb;
+    reported bigint := 0;
+BEGIN
+    LOCK TABLE outbox.log IN ACCESS SHARE MODE;
+    is_whole := true;
+    IF EXISTS (SELECT FROM outbox.bridge_event) THEN
+        SELECT l.outcomes, l.events, l.is_whole INTO outcomes, reported, is_whole FROM outbox.bridge_list_outcomes() l;
+    END IF;
+    report := jsonb_build_object('erase', outbox.bridge_erasures(), 'configuration', (
+        SELECT encode(convert_to(own::text, 'UTF8'), 'hex')
+        FROM outbox.bridge_configuration() own, outbox.bridge_saved s, outbox.bridge_source b
+        WHERE own <> s.configuration
+           OR s.configured_at IS DISTINCT FROM (b.progress->>'source_configured_at')::timestamptz));
+    -- UNLISTED: only version 1.2.0 had a cursor here. Each event of its bridge has a given id, and a time or a refusal.
+    IF EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress ? 'cursor') THEN
+        report := report || jsonb_build_object('unlisted', (
+            SELECT true FROM outbox.log l LEFT JOIN outbox.delivery d ON d.position = l.position
+            WHERE l.id_given AND num_nonnulls(l.occurred_at, l.refusal) > 0
+              AND coalesce(d.state NOT IN ('d', 'x'), outbox.settled_at(l.position) IS NULL) LIMIT 1));
+    END IF;
+    IF with_health THEN
+        report := report || jsonb_build_object('finding', (
+            SELECT regexp_replace(to_jsonb(h)::text, '[^ -~]', '?', 'g')::jsonb FROM outbox.health() h LIMIT 1));
+    END IF;
+    report := jsonb_strip_nulls(report || jsonb_build_object(
+        'outcomes', outcomes, 'more', nullif(jsonb_strip_nulls(report) <> '{}' OR reported >= urgent, false),
+        'marks', (SELECT jsonb_agg(m ORDER BY m.stream) FROM outbox.stream_mark m),
+        -- A relay that has trouble with a stream keeps the lease, because only sending shows when that is over.
+        'claim', CASE WHEN EXISTS (
+            SELECT FROM outbox.status() s WHERE s.database = current_database()
+              AND (s.state NOT IN ('not connected', 'not running', 'invalid setting', 'lease expired')
+                   OR s.since > clock_timestamp() - interval '5 s')) THEN 2 ELSE 1 END));
+END $$;
+CREATE OR REPLACE FUNCTION outbox.bridge_advance(conninfo text, request jsonb, answer jsonb, added bigint, refused bigint)
+RETURNS jsonb LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
+SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+#variable_conflict use_variable
+DECLARE
+    is_valid boolean := answer ? 'valid';
+    last_run jsonb := answer#>'{events, -1}';
+BEGIN
+    UPDATE outbox.bridge_source b
+    SET progress = jsonb_strip_nulls(jsonb_build_object(
+            'receipt', answer->'receipt', 'sweep', answer->'sweep', 'source_configured_at', answer->'configured_at',
+            'source', answer->'source', 'more', answer @> '{"more": true}' OR answer ? 'erasures',
+            'sidecar', request->'sidecar', 'queues', answer#>'{queues, version}',
+            -- Until it has caught up, the log may have outcomes that the source does not know.
+            'rereads', nullif(answer @> '{"more": true}'
+                              AND (NOT is_valid AND request->'position' <> '0' OR b.progress ? 'rereads'), false),
+            'unlisted', CASE WHEN answer @> '{"more": true}' THEN request->'unlisted' END,
+            'succeeds', answer @> '{"succeeds": true}' OR b.progress @> '{"succeeds": true}',
+            'held', CASE WHEN answer ? 'reserved'
+                         THEN jsonb_build_object('reserved', answer->'reserved', 'at', request->'asked_at',
+                                                 'receipt', answer#>'{receipt, at}')
+                         ELSE b.progress->'held' END,
+            'last_erasure', coalesce(answer#>'{erasures, -1, call}', b.progress->'last_erasure'),
+            'given', CASE WHEN last_run IS NOT NULL
+                              THEN ARRAY[(last_run->0)::bigint, (last_run->1)::bigint + (last_run->4)::bigint - 1]::text
+                          WHEN is_valid THEN b.progress->>'given' END)),
+        last_contact_at = clock_timestamp(), last_error = 'another sidecar reads this source: ' || (answer->>'holder'),
+        events_read = least(b.events_read::numeric + added, 9e18),
+        events_refused = least(b.events_refused::numeric + refused, 9e18),
+        lag = make_interval(secs => least(greatest((answer->>'lag')::numeric, 0), 1e10)),
+        trim_lag = make_interval(secs => least(greatest((answer->'sweep'->>'lag')::numeric, 0), 1e10)),
+        rewound_at = CASE WHEN answer @> '{"rewound": true}' THEN clock_timestamp() ELSE b.rewound_at END
+    WHERE b.conninfo = conninfo AND b.progress->'receipt' IS NOT DISTINCT FROM request->'receipt';
+    IF NOT FOUND THEN
+        RETURN NULL;
+    ELSIF NOT is_valid THEN
+        PERFORM outbox.bridge_drop();
+        PERFORM outbox.bridge_record_gap(request->'held') WHERE answer @> '{"succeeds": true}';
+        PERFORM outbox.bridge_take_mark(m) FROM jsonb_populate_recordset(NULL::outbox.stream_mark, answer->'marks') m;
+    END IF;
+    IF request ? 'outcomes' THEN
+        PERFORM outbox.bridge_note_reported(request->'outcomes');
+    END IF;
+    INSERT INTO outbox.bridge_event (receipt, n, position, count)
+    SELECT (e->0)::bigint, (e->1)::bigint,
+           CASE jsonb_typeof(e->3) WHEN 'number' THEN (e->3)::bigint ELSE outbox.find_position((e->>3)::uuid) END,
+           (e->4)::integer
+    FROM jsonb_array_elements(answer->'events') e;
+    PERFORM outbox.bridge_restore(ROW(e->0, e->1, e->3, NULL, 1)::outbox.bridge_event, outbox.from_hex(e->>2)::jsonb)
+    FROM jsonb_path_query(answer, 'strict $.events[*] ? (@[2] != "" && @[3] > 0)') e;
+    IF NOT is_valid OR answer ?| '{configuration, erasures, erased}' THEN
+        PERFORM outbox.bridge_configure(answer), outbox.bridge_erased(answer);
+    END IF;
+    IF coalesce(answer#>'{queues, version}', '0') <> request->'queues' THEN
+        PERFORM outbox.bridge_copy_queues(coalesce(answer#>'{queues, list}', '[]'));
+    END IF;
+    RETURN '{}';
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{bridge_request, substitute_id, bridge_advance}'::name[]), '1.2.0'
 UNION ALL SELECT 'owner', 'ALL', unnest('{bridge_sidecar, bridge_report, bridge_other_id}'::name[]), '1.3.0';
