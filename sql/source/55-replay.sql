@@ -1,0 +1,160 @@
+-- ------------------------------------------------- replays from the source
+-- A sidecar asks for the events that other sidecars have published. src/replay/README.md explains both halves.
+
+CREATE OR REPLACE FUNCTION outbox.source_runs(after bigint, up_to bigint)
+RETURNS TABLE (first bigint, next bigint, shift bigint) LANGUAGE sql STABLE AS $$
+    SELECT lower(u) - m.shift, upper(u) - m.shift, m.shift
+    FROM (SELECT r.first - r.number, range_agg(int8range(r.first, r.first + r.count))
+          FROM outbox.source_sent s, unnest(s.numbers, s.positions, s.counts) r (number, first, count)
+          WHERE s.lowest BETWEEN (after + 1) / 1000 * 1000 AND up_to
+          GROUP BY 1) m (shift, positions),
+         unnest(m.positions * int8multirange(int8range(after, up_to, '(]'))) u
+$$;
+COMMENT ON FUNCTION outbox.source_runs IS
+'the ranges of numbers that were published with these positions. A position is the number plus the shift';
+
+-- The names of the filter come as UTF-8 in hex, because this database's encoding may lack their characters.
+CREATE OR REPLACE FUNCTION outbox.source_published(filter jsonb, after bigint, up_to bigint)
+RETURNS TABLE (
+    sequence bigint, event_id uuid, created_at timestamptz, occurred_at timestamptz, not_before timestamptz,
+    aggregate_version bigint, payload_kind "char", aggregate_type text, aggregate_id text, event_type text,
+    subject text, content_type text, dataschema text, headers jsonb, payload bytea)
+LANGUAGE sql STABLE AS $$
+    SELECT e.n + r.shift, e.event_id, e.created_at, coalesce(e.occurred_at, e.created_at), e.not_before,
+           e.aggregate_version, e.payload_kind, e.aggregate_type, e.aggregate_id, e.event_type, e.subject,
+           e.content_type, e.dataschema, e.headers, e.payload
+    FROM (SELECT (filter->>'from_time')::timestamptz, (filter->>'to_time')::timestamptz,
+                 decode(filter->>'aggregate_type', 'hex'), decode(filter->>'aggregate_id', 'hex'),
+                 decode(filter->>'event_type', 'hex')
+          OFFSET 0) f (from_time, to_time, aggregate_type, aggregate_id, event_type),
+         outbox.source_runs(after, up_to) r,
+         LATERAL (
+             SELECT * FROM outbox.source_event s
+             WHERE s.n >= r.first AND s.n < r.next AND s.payload_kind <> 'e'
+               AND s.created_at BETWEEN f.from_time AND f.to_time
+               AND (f.aggregate_type IS NULL OR convert_to(s.aggregate_type, 'UTF8') = f.aggregate_type)
+               AND (f.aggregate_id IS NULL OR convert_to(s.aggregate_id, 'UTF8') = f.aggregate_id)
+               AND (f.event_type IS NULL OR convert_to(s.event_type, 'UTF8') = f.event_type)
+             OFFSET 0) e
+$$;
+COMMENT ON FUNCTION outbox.source_published IS
+'the events that were published with these positions, match a filter, and are not erased';
+
+-- Only the sidecar can tell an event's subject, and whether its log has the event. If it must, it asks for details,
+-- and then each event is a group of its own.
+CREATE OR REPLACE FUNCTION outbox.source_survey(filter jsonb, after bigint, up_to bigint, has_details boolean)
+RETURNS jsonb LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (
+        SELECT jsonb_agg(to_jsonb(g) - 'details' || coalesce(g.details, '{}'))
+        FROM (SELECT encode(convert_to(p.event_type, 'UTF8'), 'hex') AS event_type,
+                     CASE WHEN has_details THEN jsonb_build_object(
+                         'event_id', p.event_id, 'occurred_at', p.occurred_at,
+                         'aggregate_type', encode(convert_to(p.aggregate_type, 'UTF8'), 'hex'),
+                         'aggregate_id', encode(convert_to(p.aggregate_id, 'UTF8'), 'hex'),
+                         'subject', encode(convert_to(p.subject, 'UTF8'), 'hex')) END AS details,
+                     count(*) AS events, sum(octet_length(p.payload)) AS bytes,
+                     min(p.sequence) AS first_position, max(p.sequence) AS last_position,
+                     min(p.created_at) AS first_time, max(p.created_at) AS last_time
+              FROM outbox.source_published(filter, after, up_to) p
+              GROUP BY p.event_type, 2) g);
+END $$;
+COMMENT ON FUNCTION outbox.source_survey IS
+'part of outbox.source_read(): counts the events of a replay among these positions, for each event type';
+
+-- The horizon only rises, so a check after the page's query also holds for the snapshot of that query.
+CREATE OR REPLACE FUNCTION outbox.source_check_kept(from_time timestamptz, after bigint, up_to bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    trimmed outbox.source_horizon := (SELECT h FROM outbox.source_horizon h WHERE h.cause = 'trimmed');
+BEGIN
+    IF (trimmed.up_to >= from_time) IS NOT TRUE THEN
+        RETURN;
+    ELSIF trimmed.position > after OR EXISTS (
+        SELECT FROM outbox.source_runs(after, up_to) r
+        WHERE (SELECT count(*) FROM outbox.source_event e WHERE e.n >= r.first AND e.n < r.next) < r.next - r.first)
+    THEN
+        -- The sidecar's health() knows the words "start a new replay".
+        RAISE object_not_in_prerequisite_state USING MESSAGE = format(
+            'the source has removed events before they were sent; start a new replay with a from_time after %s',
+            to_jsonb(trimmed.up_to)#>>'{}');
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.source_check_kept IS
+'part of outbox.source_read(): fails if events that a replay has yet to send may have been trimmed';
+
+CREATE OR REPLACE FUNCTION outbox.source_check_replayer(request jsonb) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM outbox.source_state s WHERE s.id = (request->>'source')::uuid) THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'this sidecar belongs to another source',
+            HINT = 'Correct the connection string, or start a sidecar with an empty directory.';
+    ELSIF NOT EXISTS (SELECT FROM outbox.source_receipt r WHERE r.id >= (request->>'receipt')::bigint) THEN
+        RAISE serialization_failure USING MESSAGE = 'the source was set back, and the sidecar has not read it since',
+            HINT = 'Wait until the state in outbox.bridge_status is active.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.source_check_replayer IS
+'part of outbox.source_read(): fails unless this is the source as the replaying sidecar knows it';
+
+-- Blocks that were read before the time are passed over. The range is empty, and ends at "up_to", if no other follows.
+CREATE OR REPLACE FUNCTION outbox.source_next_blocks(
+    from_time timestamptz, blocks integer, INOUT after bigint, INOUT up_to bigint)
+LANGUAGE plpgsql AS $$
+DECLARE
+    block bigint := (SELECT s.lowest / 1000 FROM outbox.source_sent s
+                     WHERE s.lowest BETWEEN (after + 1) / 1000 * 1000 AND up_to AND s.read_at >= from_time
+                     ORDER BY s.lowest LIMIT 1);
+BEGIN
+    up_to := least(up_to, (block + blocks) * 1000 - 1);
+    after := least(greatest(after, coalesce(block * 1000 - 1, up_to)), up_to);
+END $$;
+COMMENT ON FUNCTION outbox.source_next_blocks IS
+'part of outbox.source_read(): narrows the positions that a replay has left to those that one call covers';
+
+-- The key "replay" says what the sidecar wants: horizon, survey, details or events. The answer names the position that
+-- the call has reached. Events follow it, with their positions in the first column. They may end before that position,
+-- because a page has a limit in bytes.
+CREATE OR REPLACE FUNCTION outbox.source_replay(request jsonb)
+RETURNS TABLE (
+    answer text, event_id uuid, created_at timestamptz, occurred_at timestamptz, not_before timestamptz,
+    aggregate_version bigint, priority bigint, payload_kind "char", aggregate_type text, aggregate_id text,
+    event_type text, subject text, content_type text, dataschema text, headers text, payload bytea)
+LANGUAGE plpgsql AS $$
+DECLARE
+    wanted text := request->>'replay';
+    from_time timestamptz := request->>'from_time';
+    asked_after bigint := request->>'after';
+    max_bytes integer := request->>'bytes';
+    after bigint;
+    reached bigint;
+BEGIN
+    PERFORM outbox.source_check_replayer(request);
+    -- A sidecar that stops receiving would hold back VACUUM.
+    PERFORM set_config('tcp_user_timeout', '10s', true);
+    IF wanted = 'horizon' THEN
+        answer := coalesce((SELECT to_jsonb(h) FROM outbox.source_horizon h ORDER BY h.up_to DESC LIMIT 1), '{}');
+        RETURN NEXT;
+    ELSE
+        SELECT * INTO after, reached FROM outbox.source_next_blocks(
+            from_time, CASE wanted WHEN 'survey' THEN 20 ELSE 1 END, asked_after, (request->>'up_to')::bigint);
+        answer := jsonb_strip_nulls(jsonb_build_object('reached', reached, 'groups', CASE
+            WHEN wanted <> 'events' THEN outbox.source_survey(request, after, reached, wanted = 'details') END));
+        RETURN NEXT;
+    END IF;
+    IF wanted = 'events' THEN
+        RETURN QUERY
+            SELECT p.sequence::text, p.event_id, p.created_at, p.occurred_at, p.not_before, p.aggregate_version,
+                   NULL::bigint, p.payload_kind, p.aggregate_type, p.aggregate_id, p.event_type, p.subject,
+                   p.content_type, p.dataschema, p.headers::text, p.payload
+            FROM (SELECT *, octet_length(e.payload) + coalesce(octet_length(e.headers::text), 0) AS bytes,
+                         sum(octet_length(e.payload) + coalesce(octet_length(e.headers::text), 0))
+                             OVER (ORDER BY e.sequence ROWS UNBOUNDED PRECEDING) AS total
+                  FROM outbox.source_published(request, after, reached) e) p
+            -- The first event always fits.
+            WHERE p.total - p.bytes < max_bytes ORDER BY p.sequence LIMIT 1000;
+        PERFORM outbox.source_check_kept(from_time, asked_after, reached) WHERE request @> '{"whole": true}';
+    END IF;
+    PERFORM outbox.source_check_snapshot() WHERE current_setting('transaction_isolation') <> 'read committed';
+END $$;
+COMMENT ON FUNCTION outbox.source_replay IS
+'part of outbox.source_read(): serves a sidecar''s replay, and writes nothing';
