@@ -13,6 +13,9 @@ from pg_outbox import Worker
 
 EFFECTS = "CREATE TABLE IF NOT EXISTS effects (name text PRIMARY KEY); DELETE FROM effects"
 
+# That folder has a Django project of its own.
+collect_ignore = ["admin"]
+
 
 def pytest_configure():
     default = {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"]}

@@ -34,6 +34,14 @@ sub run_in
 
 sub sql { my ($query) = @_; return $node->safe_psql('postgres', $query) }
 
+sub files_of_admin
+{
+	my ($folder) = @_;
+	my @files = sort split(/\n/, run_in("$folder/pg_outbox/django_admin", qw(find templates static -type f)));
+
+	return @files;
+}
+
 new_repository("$work/repository", 'clients/python');
 run_in($work, "PYTHON=$bin/python", qw(repository/scripts/dist python));
 
@@ -85,6 +93,8 @@ foreach my $way (sort keys %source_of)
 
 	unlike(slurp_file("$info/METADATA"), qr/^Requires-Dist:(?!.*; extra ==)/m, '... which needs no other package');
 	ok(-f "$packages/pg_outbox/py.typed" && -s "$info/licenses/LICENSE", '... and has its types and its licence');
+	is_deeply([ files_of_admin($packages) ], [ files_of_admin(python_library() . '/src') ],
+		"... and the templates and the style of the admin's page");
 	is(run_in($work, "PYTHONPATH=$packages", "$bin/python", '-S', '-c', 'import pg_outbox'), '',
 		'... and imports with only the standard library');
 
