@@ -63,7 +63,7 @@ BEGIN
     END IF;
     highest := outbox.source_highest_number();
     LOOP
-        -- This tells outbox.source_answer() to record outcomes at once.
+        -- outbox.source_flush_waits() sees this lock, and outcomes are then recorded at once.
         PERFORM pg_try_advisory_xact_lock_shared(hashtextextended('outbox.flush', 0));
         began := clock_timestamp();
         IF NOT EXISTS (SELECT FROM outbox.pending_positions(1) p WHERE p <= highest) THEN
