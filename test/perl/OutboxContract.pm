@@ -137,13 +137,18 @@ sub _begin_silence
 		_workers('silence', \@direct, port => $proxy->port, options => { concurrency => 8, poolSize => 10 }), $proxy);
 }
 
+# A timeout and SERIALIZABLE can each fail a sound attempt, so no worker has both.
 sub _check_with_options
 {
-	my $workers = _workers('options', \@places, user => 'unusual',
-		options => { timeoutMs => 2000, concurrency => 2, poolSize => 3, lenient => JSON::PP::true });
+	my $workers = _workers('options', \@places, user => 'unusual', options => { lenient => JSON::PP::true });
 
-	# The first handler of a new process can be slow enough to time out several times, so the limit comes later.
 	check_leniency($workers);
+	stop_workers($workers);
+
+	$workers = _workers('timeout', \@places, first_message => 'first/1',
+		options => { timeoutMs => 2000, concurrency => 2, poolSize => 3 });
+	# The first handler of a new process can be slow enough to time out several times, so the limit comes later.
+	each_is_done($workers, 'a worker with a timeout handles a message', 'first/1');
 	$_->sql("UPDATE outbox.queue SET max_attempts = 4 WHERE name = '@{[ $_->queue ]}'") foreach @$workers;
 	check_timeout($workers);
 	stop_workers($workers);

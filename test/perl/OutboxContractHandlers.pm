@@ -346,21 +346,16 @@ sub check_leniency
 {
 	my ($workers) = @_;
 
+	# The workers take turns, because SERIALIZABLE can fail the attempts of any two handlers that run at once.
 	foreach my $worker (@$workers)
 	{
 		my $payload = $worker->payload([ work() ]);
-		my $envelope = sprintf('{"specversion": "1.0", "type": "run", "source": "shop", "id": "%s", "data": %s}',
-			$worker->id_of('structured/1'), $payload);
 
 		$worker->sql($worker->put_statement('ignored/1', $payload, type => 'unknown')
 			  . $worker->put_statement('ignored/2', $payload, type => 'unknown')
-			  . $worker->put_statement('ignored/3', $payload, type => 'misspelt')
-			  . $worker->put_statement('structured/1', $envelope,
-				headers => { 'Content-Type' => 'application/cloudevents+json' }));
-		$worker->put('wait/1', [ step(retry_after => 3_600_000) ]);
+			  . $worker->put_statement('ignored/3', $payload, type => 'misspelt'));
+		eventually([$worker], 'an unknown type can be ignored', sub { $_->have_left(map { "ignored/$_" } 1 .. 3) });
 	}
-	each_is_done($workers, 'a structured event is read like a binary one', 'structured/1');
-	eventually($workers, 'an unknown type can be ignored', sub { $_->have_left(map { "ignored/$_" } 1 .. 3) });
 	eventually($workers, '... and the first event of each type is logged', sub {
 		my $worker = $_;
 
@@ -368,6 +363,18 @@ sub check_leniency
 		  'warning unknown warning misspelt';
 	});
 	each_is($workers, '... and reaches no handler', sub { $_->effects_of('ignored') }, 'nothing, 0 events');
+
+	foreach my $worker (@$workers)
+	{
+		my $payload = $worker->payload([ work() ]);
+		my $envelope = sprintf('{"specversion": "1.0", "type": "run", "source": "shop", "id": "%s", "data": %s}',
+			$worker->id_of('structured/1'), $payload);
+
+		$worker->sql($worker->put_statement('structured/1', $envelope,
+				headers => { 'Content-Type' => 'application/cloudevents+json' }));
+		$worker->put('wait/1', [ step(retry_after => 3_600_000) ]);
+	}
+	each_is_done($workers, 'a structured event is read like a binary one', 'structured/1');
 	eventually($workers, "the role's defaults don't change a wait",
 		sub { $_->are(q{due_at - now() BETWEEN '50 min' AND '1 hour'}, 'wait/1') });
 	foreach my $worker (@$workers)
