@@ -214,6 +214,18 @@ public sealed class Sealing() : QueueTest("extension")
     }
 
     [Fact]
+    public async Task AFactoryThatNoHandlerUsesIsNotCreated()
+    {
+        await Put("a/1");
+
+        await HandleDue(Record, services => services
+            .AddDbContextPool<Depot>(options => Configure(options))
+            .AddScoped<IDbContextFactory<Depot>>(_ => throw new InvalidOperationException("There is no request.")));
+
+        Assert.Equal(["a/1"], await Effects());
+    }
+
+    [Fact]
     public async Task APooledContextServesTheNextMessageAfterASuccess()
     {
         await Put("a/1", "a/2");

@@ -34,6 +34,8 @@ internal sealed class PooledContext(DbContext db, AsyncServiceScope scope)
     private static bool IsPooled(DbContext db) =>
         db.GetService<IDbContextOptions>().FindExtension<CoreOptionsExtension>()?.MaxPoolSize is not null;
 
+    // It only asks, because creating the application's factory may need what a handler's scope lacks.
     private static bool HasFactory(DbContext db, IServiceProvider services) =>
-        services.GetService(typeof(IDbContextFactory<>).MakeGenericType(db.GetType())) is not null;
+        services.GetService<IServiceProviderIsService>()
+            ?.IsService(typeof(IDbContextFactory<>).MakeGenericType(db.GetType())) ?? true;
 }
