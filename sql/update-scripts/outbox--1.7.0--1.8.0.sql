@@ -2518,30 +2518,44 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{report_pending, re
 
 -- ---- sql/install/monitor/report_sections.sql
 
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_state', '1.1.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_subscriptions', '1.2.0');
-CREATE OR REPLACE FUNCTION outbox.html_failing_messages() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+CREATE OR REPLACE FUNCTION outbox.html_error(text) RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE
 BEGIN ATOMIC
-    WITH listed AS (
-        (SELECT f.stream, f.durable, f.event_id, f.aggregate_type, f.aggregate_id, f.event_type, f.attempts,
-                CASE WHEN f.error_code IS NULL THEN 'waiting' ELSE 'failing' END AS state, f.next_attempt_at
-         FROM outbox.failing_messages f LIMIT 50)
-        UNION ALL
-        (SELECT p.stream, p.durable, p.event_id, p.aggregate_type, p.aggregate_id, p.event_type, p.attempts,
-                'parked', NULL
-         FROM outbox.parked_messages p WHERE p.attempts > 0 OR p.error_code = '38000' LIMIT 50))
-    SELECT '<h3>Failing and parked messages, up to 50 of each</h3>' || outbox.html_table(x.l,
-        (SELECT string_agg(outbox.html_row(x.l,
-                    ARRAY[outbox.html_name(m.stream || '/' || m.durable), outbox.html_name(m.aggregate_type),
-                          outbox.html_name(m.aggregate_id), outbox.html_name(m.event_type), m.attempts::text, m.state,
-                          outbox.html_time(m.next_attempt_at), '<code>' || m.event_id || '</code>'],
-                    ARRAY[NULL, NULL, NULL, NULL, m.attempts, NULL, extract(epoch FROM m.next_attempt_at),
-                          NULL]::text[]), '' ORDER BY m.attempts DESC, m.event_id)
-         FROM listed m), NULL)
-    FROM (SELECT '{Consumer,Aggregate type,Id,Event type,#Attempts,State,@Next attempt,Event id}'::text[] AS l) x;
+    SELECT '<code>' || outbox.html_text(left($1, 400)) || CASE WHEN length($1) > 400 THEN '&hellip;' ELSE '' END ||
+           '</code>';
 END;
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-VALUES ('owner', 'ALL', 'html_failing_messages', '1.7.0');
+CREATE OR REPLACE FUNCTION outbox.html_tiles() RETURNS text LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    s record;
+    t record;
+    f record;
+    l record;
+    scheduled bigint := coalesce(outbox.scheduled_events(NULL, NULL), 0);
+BEGIN
+    -- a pause is not a failure
+    SELECT sum(x.backlog) AS backlog, max(x.oldest_pending_age) AS oldest, sum(x.in_flight) AS in_flight, count(x.pid) AS relays,
+           count(*) FILTER (WHERE x.state = 'active') AS active, count(*) FILTER (WHERE x.state IN ('paused', 'idle', 'waiting')) AS paused
+    INTO s FROM outbox.status() x WHERE x.database = current_database();
+    SELECT * INTO t FROM outbox.trouble() x;
+    SELECT sum(x.published) / 5.0 AS published, sum(x.enqueued) / 5.0 AS enqueued
+    INTO f FROM outbox.throughput x
+    WHERE x.minute < date_trunc('minute', clock_timestamp()) AND x.minute >= date_trunc('minute', clock_timestamp()) - interval '5 min';
+    SELECT * INTO l FROM outbox.latency x WHERE x.stage = 'commit to ack';
+    RETURN '<dl class="tiles">' || concat(
+        outbox.html_tile('Waiting', outbox.html_number(s.backlog),
+            concat_ws(', ', CASE WHEN scheduled > 0 THEN outbox.html_number(scheduled) || ' scheduled' END,
+                      CASE WHEN s.oldest IS NULL AND s.backlog > scheduled THEN 'age not known'
+                           WHEN s.backlog > scheduled THEN 'oldest ' || outbox.html_duration(extract(epoch FROM s.oldest)::double precision)
+                           WHEN scheduled > 0 THEN 'none due' ELSE 'nothing waits' END),
+            CASE WHEN s.oldest > outbox.lag_limit() THEN 'warning' END),
+        outbox.html_tile('Published', outbox.html_number(f.published) || '<small> /min</small>', outbox.html_number(f.enqueued) || ' /min enqueued', NULL),
+        outbox.html_tile('Commit to ack', outbox.html_duration(l.p50_ms / 1000), 'p99 ' || outbox.html_duration(l.p99_ms / 1000), NULL),
+        outbox.html_tile('Dead letters', outbox.html_number(t.dead_letters), t.retried || ' to be retried', CASE WHEN t.dead_letters > 0 THEN 'warning' END),
+        outbox.html_tile('Blocked', outbox.html_number(t.blocked_aggregates), 'aggregates', CASE WHEN t.blocked_aggregates > 0 THEN 'critical' END),
+        outbox.html_queue_tile(),
+        outbox.html_tile('Relays', outbox.html_number(s.active), 'active of ' || s.relays || ', ' || coalesce(s.in_flight, 0) || ' in flight',
+            CASE WHEN s.active + s.paused = 0 THEN 'critical' WHEN s.active < s.relays THEN 'warning' END)) || '</dl>';
+END $$;
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_state', '1.1.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_source', '1.2.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
     unnest('{html_text, html_number, html_duration, html_time, html_age, html_row, html_table,
@@ -2549,10 +2563,211 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
              html_flow, html_latency, html_backlog, html_types, html_dead_letters, html_blocked,
              html_relays, html_setting, html_settings}'::name[]);
 
+-- ---- sql/install/monitor/report_queues.sql
+
+CREATE FUNCTION outbox.html_queue_tile() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT outbox.html_tile('Failed in queues', outbox.html_number(f.count + p.count),
+                            format('%s failing, %s parked', outbox.html_number(f.count), outbox.html_number(p.count)),
+                            CASE WHEN f.count + p.count > 0 THEN 'warning' END)
+    FROM (SELECT count(*) FROM outbox.queued_failing) f, (SELECT count(*) FROM outbox.queued_parked) p
+    WHERE EXISTS (SELECT FROM outbox.queue);
+END;
+COMMENT ON FUNCTION outbox.html_queue_tile() IS 'the failing and parked messages of all queues; null without a queue';
+CREATE OR REPLACE FUNCTION outbox.html_subscriptions() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    WITH failing AS (
+        SELECT s.stream, s.durable, count(m.subscription)
+        FROM outbox.queue q JOIN outbox.subscription s ON s.durable = q.name AND s.handler IS NULL
+        LEFT JOIN outbox.queued_failing m ON m.subscription = s.id GROUP BY 1, 2
+    ), parked AS (
+        SELECT m.stream, m.durable, count(*) FROM outbox.parked_messages m GROUP BY 1, 2
+    ), listed AS (
+        SELECT s.stream, s.durable, s.state, s.lag, s.waiting, s.rate, f.count AS failing,
+               CASE WHEN s.handler IS NOT NULL OR f.count IS NOT NULL THEN coalesce(p.count, 0) END AS parked
+        FROM outbox.subscriptions s
+        LEFT JOIN parked p USING (stream, durable)
+        LEFT JOIN failing f USING (stream, durable)
+    )
+    SELECT CASE WHEN EXISTS (SELECT FROM listed s WHERE s.parked IS NULL)
+                THEN '<p class="note">The queues are in the source, and these rows only show how they are filled. '
+                     'For their failing and parked messages, run <code>outbox-top</code> on the source.</p>'
+                ELSE '' END || outbox.html_table(x.l,
+        (SELECT string_agg(outbox.html_row(x.l,
+                    ARRAY[outbox.html_name(s.stream), outbox.html_name(s.durable), outbox.html_state(s.state),
+                          CASE WHEN s.lag IS NULL THEN 'unknown' WHEN s.lag = '0' THEN 'none'
+                               ELSE outbox.html_duration(extract(epoch FROM s.lag)) END,
+                          outbox.html_number(s.waiting), outbox.html_number(s.rate),
+                          outbox.html_number(s.parked), outbox.html_number(s.failing)],
+                    ARRAY[NULL, NULL, NULL, extract(epoch FROM s.lag), s.waiting, s.rate,
+                          s.parked, s.failing]::text[]), '' ORDER BY s.lag DESC, s.stream, s.durable)
+         FROM listed s),
+        'This database has no subscriptions.')
+    FROM (SELECT '{Stream,Consumer,State,#Lag,#Waiting,#Handled per second,#Parked,#Failing in queue}'::text[] AS l) x;
+END;
+COMMENT ON FUNCTION outbox.html_subscriptions() IS
+'each subscription''s state, lag, rate and parked messages, and the failing ones of a queue';
+CREATE FUNCTION outbox.html_failure(caller oid, run_as name, error text) RETURNS text
+LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT CASE WHEN bool_and(has_table_privilege(asking.oid, 'outbox.parked_messages', 'SELECT')
+                              OR coalesce(pg_has_role(asking.oid, handlers.oid, 'USAGE'), false))
+                THEN outbox.html_error(error)
+                ELSE '<i>only for role ' || outbox.html_text(run_as) || ' and readers</i>' END
+    FROM pg_roles asking LEFT JOIN pg_roles handlers ON handlers.rolname = run_as
+    WHERE asking.oid = caller OR asking.rolname = coalesce(nullif(current_setting('role'), 'none'), session_user);
+END;
+COMMENT ON FUNCTION outbox.html_failure IS 'a handler''s error if the caller may read it, or else who may';
+CREATE FUNCTION outbox.html_messages(caller oid) RETURNS text
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    WITH listed AS (
+        (SELECT f.id, f.stream, f.durable, f.event_id, f.aggregate_type, f.aggregate_id, f.event_type, f.attempts,
+                'failing' AS state, f.next_attempt_at, f.last_error
+         FROM outbox.failing_messages f WHERE f.error_code IS NOT NULL ORDER BY f.id LIMIT 50)
+        UNION ALL
+        (SELECT p.id, p.stream, p.durable, p.event_id, p.aggregate_type, p.aggregate_id, p.event_type, p.attempts,
+                'parked', NULL, p.last_error
+         FROM outbox.parked_messages p WHERE p.attempts > 0 OR p.error_code = '38000' ORDER BY p.id LIMIT 50)
+        UNION ALL
+        (SELECT f.id, f.stream, f.durable, f.event_id, f.aggregate_type, f.aggregate_id, f.event_type, f.attempts,
+                'waiting', f.next_attempt_at, NULL
+         FROM outbox.failing_messages f WHERE f.error_code IS NULL ORDER BY f.id LIMIT 50))
+    SELECT '<h3>Failing, parked and snoozed messages</h3><p class="note">The oldest 50 of each, without those behind '
+        'them. A snoozed message is shown as waiting. An error can quote data, so only the handler''s role and roles '
+        'with <code>outbox.grant_reader()</code> get it here.</p>' || outbox.html_table(x.l,
+        (SELECT string_agg(outbox.html_row(x.l,
+                    ARRAY[outbox.html_name(m.stream || '/' || m.durable), outbox.html_name(m.aggregate_type),
+                          outbox.html_name(m.aggregate_id), outbox.html_name(m.event_type), m.attempts::text,
+                          '<span class="nowrap">' || m.state || '</span>', outbox.html_time(m.next_attempt_at),
+                          '<code>' || m.event_id || '</code>', outbox.html_failure(caller, s.run_as, m.last_error)],
+                    ARRAY[NULL, NULL, NULL, NULL, m.attempts, NULL, extract(epoch FROM m.next_attempt_at), NULL,
+                          NULL]::text[]), '' ORDER BY m.state, m.id)
+         FROM listed m JOIN outbox.subscription s USING (stream, durable)), NULL)
+    FROM (SELECT '{Consumer,Aggregate type,Id,Event type,#Attempts,State,@Next attempt,Event id,Error}'::text[] AS l) x;
+END;
+COMMENT ON FUNCTION outbox.html_messages IS 'messages that have failed or are snoozed; null if there are none';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_subscriptions', '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{html_queue_tile, html_failure, html_messages}'::name[]), '1.8.0';
+
 -- ---- sql/install/monitor/report_page.sql
 
-CALL outbox.fix_settings('outbox.report_html');
+CREATE OR REPLACE FUNCTION outbox.html_style() RETURNS text LANGUAGE sql IMMUTABLE BEGIN ATOMIC SELECT $css$
+:root{color-scheme:light dark;--bg:#f3f5f8;--card:#fff;--ink:#17212b;--dim:#55626f;--line:#dde4ea;--k1:#2563c9;--k2:#0b7a5b;--k3:#b3261e;--chip:#eaeff4;
+--ok:#0b7a5b;--warning:#b06f00;--critical:#b3261e;--ok-bg:#dcf3ea;--ok-ink:#0a5f48;--warning-bg:#fdeecb;--warning-ink:#744600;--critical-bg:#fbdedb;--critical-ink:#8f1d17;
+--shadow:0 1px 2px #1b2a3a14,0 4px 16px #1b2a3a0d}
+@media (prefers-color-scheme:dark){:root{--bg:#0e141a;--card:#172029;--ink:#e7edf3;--dim:#9fb0c0;--line:#2a3642;--k1:#6ea8fe;--k2:#3ecf9f;--k3:#ff8a80;--chip:#22303c;
+--ok:#3ecf9f;--warning:#f3c05c;--critical:#ff8a80;--ok-bg:#123a2e;--ok-ink:#8ae8c7;--warning-bg:#43330f;--warning-ink:#f7d385;--critical-bg:#4c1b18;--critical-ink:#ffb9b2;--shadow:none}}
+*{box-sizing:border-box}
+body{margin:0;background:var(--bg);color:var(--ink);font:15px/1.5 system-ui,-apple-system,"Segoe UI",Roboto,"Noto Sans",sans-serif;-webkit-text-size-adjust:100%}
+header,main,footer{max-width:1240px;margin:0 auto;padding:0 20px}
+header{padding-top:28px;padding-bottom:14px}
+h1{margin:0;font-size:26px;line-height:1.25;letter-spacing:-.01em;overflow-wrap:anywhere}
+h1 span{color:var(--dim);font-weight:400}
+header p{margin:4px 0 0;color:var(--dim);overflow-wrap:anywhere}
+nav{display:flex;flex-wrap:wrap;gap:6px;margin-top:14px}
+nav a{color:var(--ink);background:var(--chip);border-radius:999px;padding:3px 12px;text-decoration:none;font-size:13.5px}
+nav a:hover,nav a:focus-visible{outline:2px solid var(--k1)}
+section,.tile{background:var(--card);border:1px solid var(--line);border-radius:12px;box-shadow:var(--shadow)}
+section{padding:18px 20px 20px;margin:16px 0;min-width:0}
+h2{margin:0 0 10px;font-size:18px}
+h3{margin:18px 0 8px;font-size:14px}
+.note,.none{color:var(--dim);margin:0 0 10px;font-size:13.5px}
+.none{margin:4px 0}
+code,pre{font:12.5px/1.45 ui-monospace,SFMono-Regular,Menlo,Consolas,"DejaVu Sans Mono",monospace}
+pre{margin:6px 0 0;padding:8px 10px;background:var(--chip);border-radius:8px;white-space:pre-wrap;overflow-wrap:anywhere}
+.verdict{border-left:6px solid var(--mood);--mood:var(--ok)}
+.verdict.warning{--mood:var(--warning)}.verdict.critical{--mood:var(--critical)}
+.verdict h2{display:flex;align-items:center;gap:10px;font-size:20px;margin:0}
+.verdict>p{margin:4px 0 0;color:var(--dim)}
+.mark{width:14px;height:14px;border-radius:50%;background:var(--mood);box-shadow:0 0 0 5px color-mix(in srgb,var(--mood) 22%,transparent);margin:0 5px}
+.verdict ul{list-style:none;margin:12px 0 0;padding:0;display:grid;gap:12px}
+.verdict li{border-top:1px solid var(--line);padding-top:10px}
+.verdict li h3{margin:0;font-size:15px}.verdict li h3::first-letter{text-transform:uppercase}
+.verdict li p{margin:2px 0 0;overflow-wrap:anywhere}.verdict li p::first-letter{text-transform:uppercase}
+.remedy::before{content:"\2192\00a0";color:var(--k1);font-weight:700}
+.pill{display:inline-block;font-size:12px;font-weight:600;border-radius:999px;padding:1px 9px;white-space:nowrap;vertical-align:1px}
+.pill.ok{background:var(--ok-bg);color:var(--ok-ink)}.pill.warning{background:var(--warning-bg);color:var(--warning-ink)}.pill.critical{background:var(--critical-bg);color:var(--critical-ink)}
+.tiles{display:grid;grid-template-columns:repeat(auto-fit,minmax(160px,1fr));gap:12px;margin:16px 0}
+.tile{padding:12px 16px;border-top:3px solid var(--line)}
+.tile.warning{border-top-color:var(--warning)}.tile.critical{border-top-color:var(--critical)}
+.tile dt{color:var(--dim);font-size:13px}.tile dd{margin:0;font-size:25px;font-weight:650;letter-spacing:-.01em;font-variant-numeric:tabular-nums;line-height:1.3}
+.tile dd.sub{font-size:13px;font-weight:400;color:var(--dim);letter-spacing:0}.tile small{font-size:14px;font-weight:400;color:var(--dim)}
+.legend{list-style:none;display:flex;flex-wrap:wrap;gap:4px 18px;margin:0 0 10px;padding:0;font-size:13px;color:var(--dim)}
+.legend li::before{content:"";display:inline-block;width:11px;height:11px;border-radius:3px;margin-right:7px;background:var(--c)}
+.k1{--c:var(--k1)}.k2{--c:var(--k2)}.k3{--c:var(--k3)}
+.flow{display:grid;grid-template-columns:auto 1fr;gap:0 8px}
+.scale{display:flex;flex-direction:column;justify-content:space-between;text-align:right;font-size:12px;color:var(--dim);font-variant-numeric:tabular-nums;margin:-9px 0}
+.plot{position:relative;height:220px;min-width:0}
+.plot svg{position:absolute;inset:0;width:100%;height:100%}
+svg path{fill:none;stroke:var(--c);stroke-width:1.8;stroke-linejoin:round;vector-effect:non-scaling-stroke}
+svg path.grid{stroke:var(--line);stroke-width:1}svg path.area{stroke:none;fill:var(--k2);fill-opacity:.14}
+.cursor{position:absolute;top:0;bottom:0;width:1px;background:var(--ink);display:none}
+.ticks{grid-column:2;position:relative;height:22px;font-size:12px;color:var(--dim);font-variant-numeric:tabular-nums;margin-top:4px}
+.ticks span{position:absolute;transform:translateX(-50%)}
+.flow output{grid-column:2;font-size:13px;color:var(--dim);min-height:21px;font-variant-numeric:tabular-nums}
+.stages{display:grid;grid-template-columns:repeat(auto-fit,minmax(250px,1fr));gap:22px}
+.stage{min-width:0}.stage h3{margin:0 0 8px}.stage>svg{width:100%;height:110px;display:block;border-bottom:1px solid var(--line)}
+.stage rect{fill:var(--k1)}.ends{display:flex;justify-content:space-between;font-size:12px;color:var(--dim);margin-top:3px}
+.stage dl{display:grid;grid-template-columns:repeat(4,1fr);gap:8px;margin:10px 0 4px}.stage dt{font-size:12px;color:var(--dim)}.stage dd{margin:0;font-weight:600;font-variant-numeric:tabular-nums}.stage .note{margin:0}
+.bar{display:flex;height:14px;border-radius:4px;overflow:hidden;gap:1px;min-width:3px}.bar i{min-width:3px;flex-basis:0;background:var(--c)}
+.a1{--c:#8fd3bd}.a2{--c:#3fae90}.a3{--c:#e6bd4f}.a4{--c:#ee9a3c}.a5{--c:#de6434}.a6{--c:#b3261e}.a7{--c:#8996a3}
+table{width:100%;border-collapse:collapse;font-size:13.5px}
+th{text-align:left;border-bottom:1px solid var(--line);padding:0;vertical-align:bottom}
+th button{all:unset;cursor:pointer;color:var(--dim);font-size:12.5px;font-weight:600;padding:5px 10px 5px 0;box-sizing:border-box}
+th button:hover{color:var(--ink)}th button:focus-visible{outline:2px solid var(--k1);border-radius:4px}
+th[aria-sort] button{color:var(--ink)}th[aria-sort=ascending] button::after{content:" \2191"}th[aria-sort=descending] button::after{content:" \2193"}
+td{padding:7px 10px 7px 0;border-bottom:1px solid var(--line);vertical-align:top;overflow-wrap:anywhere;unicode-bidi:isolate}
+tbody tr:last-child td{border-bottom:0}
+td.n,th.n{text-align:right}td.n{font-variant-numeric:tabular-nums;overflow-wrap:normal}th.n button{text-align:right}
+td.n+td:not(.n),th.n+th:not(.n) button{padding-left:14px}
+td:last-child,th:last-child button{padding-right:0}
+.name{display:inline-block;min-width:9ch;max-width:30ch;overflow-wrap:anywhere}td>code{display:inline-block;min-width:14ch}time,.nowrap{white-space:nowrap}
+#backlog td:last-child{width:45%}#backlog td .bar{margin-top:3px}
+@media (min-width:861px){#subscriptions td>code{max-width:34ch}}
+footer{color:var(--dim);font-size:13px;padding-bottom:32px}
+@media (max-width:860px){header,main,footer{padding-left:14px;padding-right:14px}section{padding:14px}
+table,tbody,tr,td,thead,th{display:block}
+thead tr{display:flex;flex-wrap:wrap;gap:6px;margin-bottom:10px}thead tr::before{content:"Sort by";color:var(--dim);font-size:12.5px;padding:3px 0}
+th,th.n{border:0}th button,th.n+th:not(.n) button{background:var(--chip);border-radius:999px;padding:3px 10px;color:var(--ink)}th:last-child button{padding-right:10px}
+.nowrap{white-space:normal}.name{max-width:100%}
+tbody{display:grid;grid-template-columns:repeat(auto-fill,minmax(min(290px,100%),1fr));gap:10px}
+tbody tr{border:1px solid var(--line);border-radius:10px;padding:8px 12px;min-width:0}
+td,td.n,td.n+td:not(.n){display:grid;grid-template-columns:112px minmax(0,1fr);gap:10px;border:0;padding:2px 0;text-align:left;overflow-wrap:anywhere}
+td>*{justify-self:start;max-width:100%}
+td::before{content:attr(data-l);color:var(--dim);font-size:12.5px;padding-top:1px}
+#backlog td:last-child{width:auto;padding-left:0}#backlog td .bar{justify-self:stretch;max-width:none}}
+@media (max-width:480px){h1{font-size:22px}.tiles{grid-template-columns:1fr 1fr;gap:8px}.tile{padding:10px 12px}.tile dd{font-size:21px}.plot{height:170px}.ticks span:nth-child(even){display:none}}
+@media print{nav,.flow output{display:none}section,.tile{break-inside:avoid;box-shadow:none}}
+$css$; END;
+CREATE FUNCTION outbox.report_html_for(caller oid) RETURNS text
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off SET lock_timeout = '10s'
+BEGIN ATOMIC
+    SELECT concat('<!DOCTYPE html><html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width,initial-scale=1">',
+        '<meta http-equiv="Content-Security-Policy" content="default-src ''none''; style-src ''unsafe-inline''; script-src ''sha256-',
+        encode(sha256(convert_to(outbox.html_script(), 'UTF8')), 'base64'), '''"><title>outbox: ', outbox.html_text(current_database()), '</title><style>',
+        outbox.html_style(), '</style></head><body>', outbox.html_header(), '<main>', outbox.html_health(), outbox.html_tiles(),
+        outbox.html_source(),
+        outbox.html_section('flow', 'Flow', 'Events per minute; point at the chart for a minute''s figures.', outbox.html_flow()),
+        outbox.html_section('latency', 'Latency', 'Measured since the counters were reset. Percentiles are accurate to 12.5 %.', outbox.html_latency()),
+        outbox.html_section('backlog', 'Backlog', 'Events that are committed but not yet published. A large backlog is estimated from a sample.', outbox.html_backlog()),
+        outbox.html_section('dead-letters', 'Dead letters', NULL, outbox.html_dead_letters()),
+        outbox.html_section('blocked', 'Blocked aggregates', NULL, outbox.html_blocked()),
+        outbox.html_section('relays', 'Relays and broker', NULL, outbox.html_relays()),
+        outbox.html_section('subscriptions', 'Subscriptions', 'The lag is the age of the oldest unhandled message.',
+                            concat(outbox.html_subscriptions(), outbox.html_messages(caller))),
+        outbox.html_section('types', 'Aggregate types', NULL, outbox.html_types()),
+        outbox.html_section('settings', 'Settings that differ from their defaults', NULL, outbox.html_settings()),
+        '</main><footer>Made by <code>SELECT outbox.report_html()</code>. The page is self-contained, and has no payloads.</footer><script>',
+        outbox.html_script(), '</script></body></html>', E'\n');
+END;
+COMMENT ON FUNCTION outbox.report_html_for IS 'what outbox.report_html() does, with the errors that a caller may read';
+CALL outbox.fix_settings('outbox.report_html_for');
+CREATE OR REPLACE FUNCTION outbox.report_html() RETURNS text
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'report_html');
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'report_html_for', '1.8.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{html_style, html_script, html_header}'::name[]);
 
 -- ---- sql/install/access/rights.sql
@@ -2643,6 +2858,7 @@ BEGIN
         'erase_subjects(step jsonb) RETURNS TABLE (pattern text, is_own boolean)',
         'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record',
         'handler_is_usable(role oid, handler text) RETURNS boolean',
+        'html_failing_messages() RETURNS text',
         'refuse_spare() RETURNS void',
         'removed_before_loss(stream text) RETURNS text',
         'store_queued(queue integer, subscription integer, m outbox.message, age interval) RETURNS boolean']

@@ -72,6 +72,7 @@ td.n+td:not(.n),th.n+th:not(.n) button{padding-left:14px}
 td:last-child,th:last-child button{padding-right:0}
 .name{display:inline-block;min-width:9ch;max-width:30ch;overflow-wrap:anywhere}td>code{display:inline-block;min-width:14ch}time,.nowrap{white-space:nowrap}
 #backlog td:last-child{width:45%}#backlog td .bar{margin-top:3px}
+@media (min-width:861px){#subscriptions td>code{max-width:34ch}}
 footer{color:var(--dim);font-size:13px;padding-bottom:32px}
 @media (max-width:860px){header,main,footer{padding-left:14px;padding-right:14px}section{padding:14px}
 table,tbody,tr,td,thead,th{display:block}
@@ -140,7 +141,8 @@ BEGIN ATOMIC
 END;
 COMMENT ON FUNCTION outbox.html_header() IS 'the head of the page: which database, when, which versions';
 
-CREATE FUNCTION outbox.report_html() RETURNS text LANGUAGE sql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off SET lock_timeout = '10s'
+CREATE FUNCTION outbox.report_html_for(caller oid) RETURNS text
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off SET lock_timeout = '10s'
 BEGIN ATOMIC
     SELECT concat('<!DOCTYPE html><html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width,initial-scale=1">',
         '<meta http-equiv="Content-Security-Policy" content="default-src ''none''; style-src ''unsafe-inline''; script-src ''sha256-',
@@ -154,15 +156,20 @@ BEGIN ATOMIC
         outbox.html_section('blocked', 'Blocked aggregates', NULL, outbox.html_blocked()),
         outbox.html_section('relays', 'Relays and broker', NULL, outbox.html_relays()),
         outbox.html_section('subscriptions', 'Subscriptions', 'The lag is the age of the oldest unhandled message.',
-                            concat(outbox.html_subscriptions(), outbox.html_failing_messages())),
+                            concat(outbox.html_subscriptions(), outbox.html_messages(caller))),
         outbox.html_section('types', 'Aggregate types', NULL, outbox.html_types()),
         outbox.html_section('settings', 'Settings that differ from their defaults', NULL, outbox.html_settings()),
         '</main><footer>Made by <code>SELECT outbox.report_html()</code>. The page is self-contained, and has no payloads.</footer><script>',
         outbox.html_script(), '</script></body></html>', E'\n');
 END;
+COMMENT ON FUNCTION outbox.report_html_for IS 'what outbox.report_html() does, with the errors that a caller may read';
+CALL outbox.fix_settings('outbox.report_html_for');
+
+CREATE FUNCTION outbox.report_html() RETURNS text
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.report_html() IS
 'returns the state of this database''s outbox as one HTML page of bounded size. The page contains no payloads, and secrets are masked. See docs/monitoring.md';
-CALL outbox.fix_settings('outbox.report_html');
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'report_html');
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'report_html_for', '1.8.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{html_style, html_script, html_header}'::name[]);

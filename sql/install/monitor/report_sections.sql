@@ -88,7 +88,8 @@ COMMENT ON FUNCTION outbox.html_name(text) IS 'a name or an id that may be long'
 
 CREATE FUNCTION outbox.html_error(text) RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE
 BEGIN ATOMIC
-    SELECT '<code>' || outbox.html_text(left($1, 400)) || '</code>';
+    SELECT '<code>' || outbox.html_text(left($1, 400)) || CASE WHEN length($1) > 400 THEN '&hellip;' ELSE '' END ||
+           '</code>';
 END;
 COMMENT ON FUNCTION outbox.html_error(text) IS 'the text of an error';
 
@@ -144,6 +145,7 @@ BEGIN
         outbox.html_tile('Commit to ack', outbox.html_duration(l.p50_ms / 1000), 'p99 ' || outbox.html_duration(l.p99_ms / 1000), NULL),
         outbox.html_tile('Dead letters', outbox.html_number(t.dead_letters), t.retried || ' to be retried', CASE WHEN t.dead_letters > 0 THEN 'warning' END),
         outbox.html_tile('Blocked', outbox.html_number(t.blocked_aggregates), 'aggregates', CASE WHEN t.blocked_aggregates > 0 THEN 'critical' END),
+        outbox.html_queue_tile(),
         outbox.html_tile('Relays', outbox.html_number(s.active), 'active of ' || s.relays || ', ' || coalesce(s.in_flight, 0) || ' in flight',
             CASE WHEN s.active + s.paused = 0 THEN 'critical' WHEN s.active < s.relays THEN 'warning' END)) || '</dl>';
 END $$;
@@ -316,52 +318,6 @@ BEGIN ATOMIC
                  '{Stream,State,#Waiting,#Published,#Bytes,#Failed attempts,#Dead letters,@Last published,Last error}'::text[] AS s, '{Class,Source,#Code,#Attempts,@Last,Text}'::text[] AS e) x;
 END;
 COMMENT ON FUNCTION outbox.html_relays() IS 'relays, streams, and errors by code';
-
-CREATE FUNCTION outbox.html_subscriptions() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
-BEGIN ATOMIC
-    -- The view's last_error is left out, because this function's owner would see the data that it quotes.
-    SELECT outbox.html_table(x.l,
-        (SELECT string_agg(outbox.html_row(x.l,
-                    ARRAY[outbox.html_name(s.stream), outbox.html_name(s.durable), outbox.html_state(s.state),
-                          CASE WHEN s.lag IS NULL THEN 'unknown' WHEN s.lag = '0' THEN 'none'
-                               ELSE outbox.html_duration(extract(epoch FROM s.lag)) END,
-                          outbox.html_number(s.waiting), outbox.html_number(s.rate),
-                          outbox.html_number(coalesce(p.count, 0))],
-                    ARRAY[NULL, NULL, NULL, extract(epoch FROM s.lag), s.waiting, s.rate,
-                          coalesce(p.count, 0)]::text[]), '' ORDER BY s.lag DESC, s.stream, s.durable)
-         FROM outbox.subscriptions s
-         LEFT JOIN (SELECT m.stream, m.durable, count(*) FROM outbox.parked_messages m GROUP BY 1, 2) p
-              USING (stream, durable)),
-        'This database has no subscriptions.')
-    FROM (SELECT '{Stream,Consumer,State,#Lag,#Waiting,#Handled per second,#Parked}'::text[] AS l) x;
-END;
-COMMENT ON FUNCTION outbox.html_subscriptions() IS 'each subscription''s state, lag, rate and parked messages';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_subscriptions', '1.2.0');
-
--- As above, last_error is left out. So are the messages that were only parked behind another one.
-CREATE FUNCTION outbox.html_failing_messages() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
-BEGIN ATOMIC
-    WITH listed AS (
-        (SELECT f.stream, f.durable, f.event_id, f.aggregate_type, f.aggregate_id, f.event_type, f.attempts,
-                CASE WHEN f.error_code IS NULL THEN 'waiting' ELSE 'failing' END AS state, f.next_attempt_at
-         FROM outbox.failing_messages f LIMIT 50)
-        UNION ALL
-        (SELECT p.stream, p.durable, p.event_id, p.aggregate_type, p.aggregate_id, p.event_type, p.attempts,
-                'parked', NULL
-         FROM outbox.parked_messages p WHERE p.attempts > 0 OR p.error_code = '38000' LIMIT 50))
-    SELECT '<h3>Failing and parked messages, up to 50 of each</h3>' || outbox.html_table(x.l,
-        (SELECT string_agg(outbox.html_row(x.l,
-                    ARRAY[outbox.html_name(m.stream || '/' || m.durable), outbox.html_name(m.aggregate_type),
-                          outbox.html_name(m.aggregate_id), outbox.html_name(m.event_type), m.attempts::text, m.state,
-                          outbox.html_time(m.next_attempt_at), '<code>' || m.event_id || '</code>'],
-                    ARRAY[NULL, NULL, NULL, NULL, m.attempts, NULL, extract(epoch FROM m.next_attempt_at),
-                          NULL]::text[]), '' ORDER BY m.attempts DESC, m.event_id)
-         FROM listed m), NULL)
-    FROM (SELECT '{Consumer,Aggregate type,Id,Event type,#Attempts,State,@Next attempt,Event id}'::text[] AS l) x;
-END;
-COMMENT ON FUNCTION outbox.html_failing_messages() IS 'messages whose handler has failed; null if there are none';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-VALUES ('owner', 'ALL', 'html_failing_messages', '1.7.0');
 
 CREATE FUNCTION outbox.html_source() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
 BEGIN ATOMIC

@@ -75,7 +75,7 @@ sql(q{
 my ($screen) = run_command([ "$bindir/outbox-top", '-i', '0.1', '-v', 'subscriptions', $node->connstr('postgres') . ' user=watcher' ]);
 like($screen, qr/unhandled 201\b.*^S\/d +active +[\d.]+[sm]\S* +201 +0 +\S+ +3 /ms, 'outbox-top shows the figures');
 my ($section) = as_role('watcher', 'SELECT outbox.report_html()') =~ m{<section id="subscriptions">.*?<tbody>(.*?)</table>}s;
-like(($section // '') =~ s/(<[^>]*>)+/|/gr, qr/^\|S\|d\|active\|[\d.]+&nbsp;(s|min)\|201\|[\d.]+\|3\|$/, 'and so does the report');
+like(($section // '') =~ s/(<[^>]*>)+/|/gr, qr/^\|S\|d\|active\|[\d.]+&nbsp;(s|min)\|201\|[\d.]+\|3\|&ndash;\|$/, 'and so does the report');
 is(as_role('other', 'SELECT count(lag), (SELECT count(*) FROM outbox.subscription_progress()) FROM outbox.subscriptions'), '0|0',
 	'another consumer does not see them');
 like(as_role('stranger', 'SELECT * FROM outbox.subscription_progress()'), qr/permission denied/, 'nor does a role without rights');

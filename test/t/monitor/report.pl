@@ -69,8 +69,9 @@ ask(q{SELECT outbox.subscribe_queue('OUTBOX', 'billing', subject => 'outbox.sale
 	SELECT outbox.put_message('billing', 'sale', id, 'made', '"PAYLOAD-1"') FROM unnest('{a, a, b, b, c}'::text[]) id;
 	SELECT outbox.give_back('billing', event_id, attempt, 'SECRET') FROM outbox.receive('billing')});
 my $with_queue;
+ask('CREATE ROLE monitor LOGIN IN ROLE pg_monitor');
 ask(q{ALTER SYSTEM SET outbox.lag_warning = '1s'; SELECT pg_reload_conf()});
-ok(wait_until(60, sub { ($with_queue = ask('SELECT outbox.report_html()')) =~ /queue_unattended/ }),
+ok(wait_until(60, sub { ($with_queue = ask('SET ROLE monitor; SELECT outbox.report_html()')) =~ /queue_unattended/ }),
 	'the report names a queue that nobody handles');
 like($with_queue =~ s/(<[^>]*>)+/|/gr, qr/\|OUTBOX\|billing\|active\|\d[^|]*\|3\|[^|]+\|2\|/,
 	'with its lag, and its waiting and parked messages');
@@ -78,7 +79,7 @@ unlike($with_queue, qr/SECRET|PAYLOAD-/, "but without the handler's error");
 ask(q{SELECT outbox.subscribe_queue('OUTBOX', 'billing', max_attempts => 2)});
 my $failing = ask(q{SELECT event_id FROM outbox.receive('billing')
 	WHERE outbox.give_back('billing', event_id, attempt, 'SECRET', '1 hour')});
-my $cells = ask('SELECT outbox.report_html()') =~ s/(<[^>]*>)+/|/gr;
+my $cells = ask('SET ROLE monitor; SELECT outbox.report_html()') =~ s/(<[^>]*>)+/|/gr;
 like($cells, qr{\|OUTBOX/billing\|sale\|b\|made\|1\|failing\|[\d :-]+\|$failing\|}, 'it lists a failing message');
 is(scalar(() = $cells =~ m{OUTBOX/billing\|sale\|a\|made\|\d\|parked\|}g), 1, 'and the cause of parked ones');
 unlike($cells, qr/SECRET|PAYLOAD-/, 'also without the error');
@@ -88,6 +89,78 @@ like(ask('SELECT outbox.report_html()') =~ s/(<[^>]*>)+/|/gr, qr{\|c\|made\|0\|w
 ask("SELECT outbox.park_message('billing', '$snoozed')");
 like(ask('SELECT outbox.report_html()') =~ s/(<[^>]*>)+/|/gr, qr{\|c\|made\|0\|parked\|}, 'until it is parked');
 ask('ALTER SYSTEM RESET outbox.lag_warning; SELECT pg_reload_conf()');
+
+# --- two queues of two roles: 60 snoozed messages are older than all failures
+ask('CREATE DATABASE queues');
+ask('CREATE EXTENSION outbox', 'queues');
+wait_relay($node, 'queues');
+unlike(report('no_queues', 'queues'), qr/Failed in queues/, 'a database without queues has no figure for them');
+ask(<<'SQL', 'queues');
+CREATE ROLE biller LOGIN IN ROLE pg_monitor;
+CREATE ROLE "<shipper>";
+CREATE ROLE reader LOGIN IN ROLE pg_monitor;
+CREATE ROLE operator LOGIN;
+CREATE ROLE member LOGIN NOINHERIT IN ROLE biller;
+SELECT outbox.grant_consumer('biller'), outbox.grant_consumer('<shipper>'), outbox.grant_reader('reader'),
+       outbox.grant_operator('operator'), outbox.grant_monitor('member');
+SELECT outbox.subscribe_queue('OUTBOX', 'bills', role => 'biller'),
+       outbox.subscribe_queue('OUTBOX', 'parcels', role => '<shipper>', max_attempts => 1);
+SELECT outbox.put_message('bills', 'order', 's' || i, 'placed', '{}') FROM generate_series(1, 60) i;
+SELECT outbox.snooze_message('bills', event_id, attempt, '1 h') FROM outbox.receive('bills', 100);
+SELECT outbox.put_message('bills', 'order', id, 'placed', '"PAYLOAD-2"') FROM unnest('{a, b}'::text[]) id;
+SELECT outbox.give_back('bills', event_id, attempt, 'BILL <img src=x onerror="window.pwned = 7">', '1 h')
+FROM outbox.receive('bills', 100);
+SELECT outbox.put_message('parcels', 'order', 'c', 'paid', '{}') FROM generate_series(1, 3);
+SELECT outbox.give_back('parcels', event_id, attempt, 'PARCEL ' || repeat('x', 900)) FROM outbox.receive('parcels');
+SELECT FROM outbox.receive('parcels');
+
+CREATE FUNCTION as_superuser() RETURNS text LANGUAGE sql SECURITY DEFINER RETURN outbox.report_html();
+CREATE FUNCTION as_monitor() RETURNS text LANGUAGE sql SECURITY DEFINER RETURN outbox.report_html();
+ALTER FUNCTION as_monitor OWNER TO monitor;
+SQL
+my $queues = report('queues', 'queues') =~ s/(<[^>]*>)+/|/gr;
+like($queues, qr/\|Failed in queues\|5\|2 failing, 3 parked\|/, 'the head counts failing and parked messages');
+like($queues, qr/\|OUTBOX\|bills(\|[^|]+){4}\|0\|2\|/, 'and so does the row of a queue, without the snoozed ones');
+is(join(' ', $queues =~ /\|(failing|parked|waiting)(?=\|)/g), join(' ', qw(failing failing parked), ('waiting') x 50),
+	'snoozed messages come last, and hide no failure');
+like($queues, qr/\|PARCEL x{393}&hellip;\|/, 'a long error is marked as cut');
+unlike($queues, qr/PAYLOAD-/, 'even a superuser gets no payload');
+
+# Each case has the role that logs in, its statements, and the errors that it gets.
+foreach my $case (
+	[ 'postgres', 'SELECT outbox.report_html()', 'BILL PARCEL' ],
+	[ 'reader', 'SELECT outbox.report_html()', 'BILL PARCEL' ],
+	[ 'biller', 'SELECT outbox.report_html()', 'BILL' ],
+	[ 'monitor', 'SELECT outbox.report_html()', '' ],
+	[ 'operator', 'SELECT outbox.report_html()', '' ],
+	[ 'member', 'SELECT outbox.report_html()', '' ],
+	[ 'member', 'SET ROLE biller; SELECT outbox.report_html()', 'BILL' ],
+	[ 'postgres', 'SET ROLE monitor; SELECT outbox.report_html()', '' ],
+	[ 'postgres', 'SELECT as_monitor()', '' ],
+	[ 'postgres', 'SET ROLE monitor; SELECT as_superuser()', '' ],
+	[ 'monitor', 'SELECT as_superuser()', '' ],
+	[ 'biller', 'SELECT as_superuser()', 'BILL' ])
+{
+	my ($role, $statements, $expected) = @$case;
+	my $seen = $node->safe_psql('queues', $statements, extra_params => [ '-U', $role ]);
+	my %hidden = (BILL => 'only for role biller and readers', PARCEL => 'only for role &lt;shipper&gt; and readers');
+	my @errors = sort keys %hidden;
+
+	is(join(' ', grep { $seen =~ /$_/ } @errors), $expected, "$role, $statements: gets the errors '$expected'");
+	is(join(' ', grep { $seen !~ /$hidden{$_}/ } @errors), $expected, '... and is told who may read the others');
+}
+ask('DROP DATABASE queues WITH (FORCE)');
+
+# A sidecar has such a copy of each subscription that fills a queue of its source.
+my $of_sidecar = ask(<<'SQL', 'empty') =~ s/(<[^>]*>)+/|/gr;
+BEGIN;
+SELECT outbox.bridge_copy_queues('[{"stream": "OUTBOX", "durable": "remote", "revision": 1, "subject": ""}]');
+SELECT outbox.report_html();
+ROLLBACK;
+SQL
+like($of_sidecar, qr/\|remote(\|[^|]+){4}\|&ndash;\|&ndash;\|/, "a sidecar claims no counts for its source's queue");
+like($of_sidecar, qr/The queues are in the source/, 'and says where they are');
+unlike($queues, qr/The queues are in the source/, 'which another database does not');
 
 # --- a large backlog
 ask('CREATE DATABASE large');
@@ -126,7 +199,7 @@ my $large = report('large', 'large');
 ok(length($large) < 100_000, length($large) . ' characters');
 
 # --- who may
-ask(q{CREATE ROLE stranger LOGIN; CREATE ROLE monitor LOGIN IN ROLE pg_monitor});
+ask(q{CREATE ROLE stranger LOGIN});
 like(ask(q{SET ROLE monitor; SELECT left(outbox.report_html(), 15)}), qr/DOCTYPE/, 'a monitor');
 is_deeply([ map { $_->[0] } sqlstates($node, $db, 'SET ROLE stranger; SELECT outbox.report_html()') ], ['42501'], 'nobody else');
 
@@ -147,7 +220,7 @@ SKIP:
 {
 	skip 'no chromium', 1 unless $chromium;
 	my ($out, $err) = ('', '');
-	my @names = qw(trouble empty large);
+	my @names = qw(trouble empty large queues);
 
 	$ENV{TMPDIR} //= $folder;
 	IPC::Run::run([ 'node', abs_path(dirname(__FILE__) . '/../../..') . '/test/report/look.js', $chromium,

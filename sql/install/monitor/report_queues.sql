@@ -1,0 +1,97 @@
+-- ------------------------------------- the report on subscriptions and queues
+-- These functions run as a superuser, who gets every error's text from the views. An error can quote data, so only
+-- html_failure() may put one on the page.
+
+CREATE FUNCTION outbox.html_queue_tile() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT outbox.html_tile('Failed in queues', outbox.html_number(f.count + p.count),
+                            format('%s failing, %s parked', outbox.html_number(f.count), outbox.html_number(p.count)),
+                            CASE WHEN f.count + p.count > 0 THEN 'warning' END)
+    FROM (SELECT count(*) FROM outbox.queued_failing) f, (SELECT count(*) FROM outbox.queued_parked) p
+    WHERE EXISTS (SELECT FROM outbox.queue);
+END;
+COMMENT ON FUNCTION outbox.html_queue_tile() IS 'the failing and parked messages of all queues; null without a queue';
+
+-- On a sidecar, a subscription without a handler fills a queue of the source. Its counts are unknown here, not zero.
+CREATE FUNCTION outbox.html_subscriptions() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    WITH failing AS (
+        SELECT s.stream, s.durable, count(m.subscription)
+        FROM outbox.queue q JOIN outbox.subscription s ON s.durable = q.name AND s.handler IS NULL
+        LEFT JOIN outbox.queued_failing m ON m.subscription = s.id GROUP BY 1, 2
+    ), parked AS (
+        SELECT m.stream, m.durable, count(*) FROM outbox.parked_messages m GROUP BY 1, 2
+    ), listed AS (
+        SELECT s.stream, s.durable, s.state, s.lag, s.waiting, s.rate, f.count AS failing,
+               CASE WHEN s.handler IS NOT NULL OR f.count IS NOT NULL THEN coalesce(p.count, 0) END AS parked
+        FROM outbox.subscriptions s
+        LEFT JOIN parked p USING (stream, durable)
+        LEFT JOIN failing f USING (stream, durable)
+    )
+    SELECT CASE WHEN EXISTS (SELECT FROM listed s WHERE s.parked IS NULL)
+                THEN '<p class="note">The queues are in the source, and these rows only show how they are filled. '
+                     'For their failing and parked messages, run <code>outbox-top</code> on the source.</p>'
+                ELSE '' END || outbox.html_table(x.l,
+        (SELECT string_agg(outbox.html_row(x.l,
+                    ARRAY[outbox.html_name(s.stream), outbox.html_name(s.durable), outbox.html_state(s.state),
+                          CASE WHEN s.lag IS NULL THEN 'unknown' WHEN s.lag = '0' THEN 'none'
+                               ELSE outbox.html_duration(extract(epoch FROM s.lag)) END,
+                          outbox.html_number(s.waiting), outbox.html_number(s.rate),
+                          outbox.html_number(s.parked), outbox.html_number(s.failing)],
+                    ARRAY[NULL, NULL, NULL, extract(epoch FROM s.lag), s.waiting, s.rate,
+                          s.parked, s.failing]::text[]), '' ORDER BY s.lag DESC, s.stream, s.durable)
+         FROM listed s),
+        'This database has no subscriptions.')
+    FROM (SELECT '{Stream,Consumer,State,#Lag,#Waiting,#Handled per second,#Parked,#Failing in queue}'::text[] AS l) x;
+END;
+COMMENT ON FUNCTION outbox.html_subscriptions() IS
+'each subscription''s state, lag, rate and parked messages, and the failing ones of a queue';
+
+-- The rule is that of shown_failure(). It must hold for the caller, and also for the session's role: a SECURITY DEFINER
+-- function around the report is the caller, and whoever may run that was given a report, not its owner's right to data.
+CREATE FUNCTION outbox.html_failure(caller oid, run_as name, error text) RETURNS text
+LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT CASE WHEN bool_and(has_table_privilege(asking.oid, 'outbox.parked_messages', 'SELECT')
+                              OR coalesce(pg_has_role(asking.oid, handlers.oid, 'USAGE'), false))
+                THEN outbox.html_error(error)
+                ELSE '<i>only for role ' || outbox.html_text(run_as) || ' and readers</i>' END
+    FROM pg_roles asking LEFT JOIN pg_roles handlers ON handlers.rolname = run_as
+    WHERE asking.oid = caller OR asking.rolname = coalesce(nullif(current_setting('role'), 'none'), session_user);
+END;
+COMMENT ON FUNCTION outbox.html_failure IS 'a handler''s error if the caller may read it, or else who may';
+
+-- Each state has a limit of its own, so that none hides another. Messages that are only parked behind one are left out.
+CREATE FUNCTION outbox.html_messages(caller oid) RETURNS text
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    WITH listed AS (
+        (SELECT f.id, f.stream, f.durable, f.event_id, f.aggregate_type, f.aggregate_id, f.event_type, f.attempts,
+                'failing' AS state, f.next_attempt_at, f.last_error
+         FROM outbox.failing_messages f WHERE f.error_code IS NOT NULL ORDER BY f.id LIMIT 50)
+        UNION ALL
+        (SELECT p.id, p.stream, p.durable, p.event_id, p.aggregate_type, p.aggregate_id, p.event_type, p.attempts,
+                'parked', NULL, p.last_error
+         FROM outbox.parked_messages p WHERE p.attempts > 0 OR p.error_code = '38000' ORDER BY p.id LIMIT 50)
+        UNION ALL
+        (SELECT f.id, f.stream, f.durable, f.event_id, f.aggregate_type, f.aggregate_id, f.event_type, f.attempts,
+                'waiting', f.next_attempt_at, NULL
+         FROM outbox.failing_messages f WHERE f.error_code IS NULL ORDER BY f.id LIMIT 50))
+    SELECT '<h3>Failing, parked and snoozed messages</h3><p class="note">The oldest 50 of each, without those behind '
+        'them. A snoozed message is shown as waiting. An error can quote data, so only the handler''s role and roles '
+        'with <code>outbox.grant_reader()</code> get it here.</p>' || outbox.html_table(x.l,
+        (SELECT string_agg(outbox.html_row(x.l,
+                    ARRAY[outbox.html_name(m.stream || '/' || m.durable), outbox.html_name(m.aggregate_type),
+                          outbox.html_name(m.aggregate_id), outbox.html_name(m.event_type), m.attempts::text,
+                          '<span class="nowrap">' || m.state || '</span>', outbox.html_time(m.next_attempt_at),
+                          '<code>' || m.event_id || '</code>', outbox.html_failure(caller, s.run_as, m.last_error)],
+                    ARRAY[NULL, NULL, NULL, NULL, m.attempts, NULL, extract(epoch FROM m.next_attempt_at), NULL,
+                          NULL]::text[]), '' ORDER BY m.state, m.id)
+         FROM listed m JOIN outbox.subscription s USING (stream, durable)), NULL)
+    FROM (SELECT '{Consumer,Aggregate type,Id,Event type,#Attempts,State,@Next attempt,Event id,Error}'::text[] AS l) x;
+END;
+COMMENT ON FUNCTION outbox.html_messages IS 'messages that have failed or are snoozed; null if there are none';
+
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_subscriptions', '1.2.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{html_queue_tile, html_failure, html_messages}'::name[]), '1.8.0';
