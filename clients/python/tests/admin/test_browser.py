@@ -77,6 +77,8 @@ def test_the_texts_of_users_stay_text(billing, browser):
     browser.click("#result_list tbody a")
     check("details")
     assert browser.text(".field-error pre").startswith(MARKUP + r"\x1b\u202e")
+    clipped = "[...document.querySelectorAll('.form-row, pre')].filter((box) => box.scrollWidth > box.clientWidth)"
+    assert browser.run(f"{clipped}.length") == 0
     browser.click("button[value=park]")
     check("question")
     browser.click("#content input[type=submit]")
