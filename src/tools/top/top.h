@@ -3,6 +3,7 @@
  *	  What the files of the command outbox-top share. top_link.c talks to the
  *	  server, top_view.c knows what there is to see, top_frame.c makes lines of
  *	  it, which top_screen.c puts on a terminal and top_main.c into a pipe.
+ *	  top_action.c retries, parks and discards.
  */
 #ifndef OUTBOX_TOP_H
 #define OUTBOX_TOP_H
@@ -20,12 +21,22 @@ enum
 {
 	TOP_DONE = 0,
 	TOP_USAGE = 1,
-	TOP_DATABASE = 2,			/* no connection, or not a database with the extension */
+	TOP_DATABASE = 2,			/* no connection, or not a database with the extension or the kit */
 	TOP_INTERRUPTED = 130
 };
 
 #define TOP_ERROR_SIZE 512
 #define TOP_CELL 256
+
+/* A number's macro as a part of a statement. */
+#define TOP_SQL(number) TOP_QUOTED(number)
+#define TOP_QUOTED(number) #number
+
+/* A refresh counts no further than this. */
+#define TOP_MOST_COUNTED 10000
+
+/* The details show this many bytes of a payload. */
+#define TOP_PAYLOAD_BYTES 2000
 
 /*
  * SQL for the estimated number of messages in all queues; null if there are
@@ -35,6 +46,9 @@ enum
 #define TOP_MANY_QUEUED \
 	"(SELECT n::bigint FROM pg_catalog.pg_class c, greatest(c.reltuples, pg_catalog.pg_stat_get_live_tuples(c.oid)) n" \
 	" WHERE c.oid = pg_catalog.to_regclass('outbox.queued_message') AND n > 20000)"
+
+/* Without fresh statistics, the planner would read all messages of the queues to find the few that have failed. */
+#define TOP_BY_INDEX "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off;"
 
 /* ------------------------------------------------------------------- options */
 
@@ -65,6 +79,7 @@ typedef struct TopOptions
 	bool		plain;
 	bool		ascii;
 	TopViewId	view;
+	bool		has_view;		/* --view was given */
 	int			sort;			/* column of the view, -1: its own */
 } TopOptions;
 
@@ -93,13 +108,61 @@ typedef struct TopText
 /* top_text.c */
 extern bool top_utf8;			/* else ASCII only */
 extern void top_clean(const char *in, char *out, size_t size);
+extern void top_payload(const unsigned char *start, size_t length, double total, char *out, size_t size);
 extern int	top_width(const char *text);
 extern void top_clip(const char *in, char *out, size_t size, int width);
+extern TopText top_aggregate(const char *type, const char *id);
 extern TopText top_number(double value);
 extern TopText top_rate(double value);
 extern TopText top_bytes(double value);
 extern TopText top_age(double seconds);
 extern void top_spark(const double *values, int count, double top, char *out, size_t size);
+
+/* -------------------------------------------------------------------- server */
+
+/* What the database has, and what the connected role may do there. */
+typedef struct TopServer
+{
+	bool		is_source;		/* it has the kit instead of the extension */
+	bool		is_consumer;	/* the role is no monitor, and sees only its own queues */
+	bool		has_stream_status;	/* the database has that view, and the role may read it */
+	bool		has_bridge_status;
+	bool		has_parked;		/* likewise, for a consumer by its own_ view */
+	bool		has_failing;
+	bool		has_own_views;
+	bool		reads_parked;	/* with their errors and payloads, of all roles */
+	bool		reads_failing;
+	bool		reads_events;
+	bool		may_retry;
+	bool		may_redrive;
+} TopServer;
+
+/* The columns of TOP_SUMMARY. A consumer gets them up to SUMMARY_UNHANDLED, and a source one more. */
+enum
+{
+	SUMMARY_DATABASE,
+	SUMMARY_TIME,
+	SUMMARY_EPOCH,
+	SUMMARY_UNHANDLED,
+	SUMMARY_BACKLOG,
+	SUMMARY_OLDEST,
+	SUMMARY_IN_FLIGHT,
+	SUMMARY_RELAYS,
+	SUMMARY_ACTIVE_RELAYS,
+	SUMMARY_SERVER,
+	SUMMARY_STREAM,
+	SUMMARY_DEAD,
+	SUMMARY_BLOCKED,
+	SUMMARY_RETRIED,
+	SUMMARY_SCHEDULED
+};
+
+/* top_query.c */
+extern const char top_setup_query[];
+extern bool top_server_read(TopServer *server, const PGresult *facts);
+extern const char *top_server_lacks(const TopServer *server, TopViewId view);
+extern char *top_with_messages(const TopServer *server, const char *query);
+extern char *top_refresh_query(const TopServer *server, TopViewId view, const char *filter);
 
 /* ---------------------------------------------------------------------- link */
 
@@ -111,6 +174,7 @@ typedef enum TopResult
 	TOP_LATENCY,
 	TOP_FLOW,
 	TOP_SOURCE,
+	TOP_MESSAGES,
 	TOP_ROWS
 } TopResult;
 
@@ -119,6 +183,7 @@ typedef enum TopResult
 typedef struct TopSnapshot
 {
 	PGresult   *results[TOP_RESULTS];
+	TopServer	server;
 	TopViewId	view;
 	char		filter[256];	/* aggregate type that the rows are of; empty: all */
 	double		at;				/* the server's clock, seconds */
@@ -128,10 +193,28 @@ typedef enum LinkState
 {
 	LINK_DOWN,					/* until until_us */
 	LINK_CONNECTING,
-	LINK_SETUP,					/* asks whether the extension is there */
+	LINK_SETUP,					/* asks what the database has */
 	LINK_IDLE,
-	LINK_BUSY
+	LINK_BUSY,					/* waits for a snapshot */
+	LINK_BEGIN,					/* these three are the steps of a call */
+	LINK_CALL,
+	LINK_END
 } LinkState;
+
+#define TOP_PARAMETERS 7
+
+/* One statement in a transaction of its own. */
+typedef struct TopCall
+{
+	char	   *query;
+	char	   *parameters[TOP_PARAMETERS];
+	bool		writes;			/* it is committed if its first value is above 0 */
+	bool		is_over;
+	bool		is_committed;
+	bool		is_in_doubt;	/* a COMMIT was sent, and not confirmed */
+	PGresult   *result;
+	char		error[TOP_ERROR_SIZE];	/* empty: none */
+} TopCall;
 
 /* It begins as zeros but for its options, and connects at the first top_link_work(). */
 typedef struct TopLink
@@ -144,9 +227,8 @@ typedef struct TopLink
 	TopSnapshot *asked;
 	TopSnapshot *ready;			/* has come; whoever takes it away frees it */
 	int			received;
-	bool has_stream_status; /* the database has that view, and the role may read it */
-	bool has_bridge_status;
-	bool has_failing_messages;
+	TopServer	server;
+	TopCall		call;			/* the latest */
 	bool		refused;		/* a statement failed */
 	char		error[TOP_ERROR_SIZE];	/* what went wrong last; empty: nothing since */
 	char		where[256];		/* the server's name */
@@ -157,6 +239,7 @@ extern void top_link_close(TopLink *link);
 extern struct pollfd top_link_socket(const TopLink *link);
 extern void top_link_work(TopLink *link);
 extern void top_link_ask(TopLink *link, TopViewId view, const char *filter);
+extern void top_link_call(TopLink *link, char *query, char *const *parameters, bool writes);
 extern void top_snapshot_free(TopSnapshot *snapshot);
 
 /* --------------------------------------------------------------------- views */
@@ -188,7 +271,9 @@ typedef struct TopView
 	const char *name;
 	const char *title;
 	const char *query;			/* "%s": the filter as a literal */
-	const char *old_query; /* for a role or a database without the query's newest view; NULL: the same */
+	const char *old_query;		/* for a role or a database without outbox.stream_status; NULL: the same */
+	bool		reads_messages; /* the query needs top_with_messages() */
+	int			hidden;			/* so many last columns of the result are left out of the details */
 	int			keys;			/* so many columns of the result tell a row */
 	int			sort;			/* column, and direction, at first */
 	bool		down;
@@ -212,9 +297,73 @@ typedef struct TopRow
 extern const TopView top_views[TOP_VIEWS];
 extern int	top_view_columns(const TopView *view);
 extern TopRow *top_rows(const TopSnapshot *now, const TopSnapshot *before, int sort, bool down, int *count);
+extern int	top_same_row(const TopSnapshot *now, int row, const TopSnapshot *other);
 extern double top_flow_rate(const TopSnapshot *now, const TopSnapshot *before, int column);
 extern const char *top_value(const TopSnapshot *snapshot, TopResult result, int row, int column);
 extern double top_double(const TopSnapshot *snapshot, TopResult result, int row, int column);
+extern const char *top_field(const PGresult *result, int row, const char *name);
+extern bool top_is_true(const PGresult *result, int row, const char *name);
+
+/* ------------------------------------------------------------------- actions */
+
+typedef enum TopVerb
+{
+	VERB_SHOW_PAYLOAD,
+	VERB_RETRY,
+	VERB_RETRY_BEHIND,			/* those that a discarded message has left parked */
+	VERB_RETRY_ALL,
+	VERB_PARK,
+	VERB_DISCARD,
+	VERB_REDRIVE,
+	VERB_DISCARD_DEAD
+} TopVerb;
+
+typedef enum TopStep
+{
+	STEP_NONE,
+	STEP_LOOKING,				/* reads the event's present state */
+	STEP_ASKING,
+	STEP_ACTING
+} TopStep;
+
+/* What an action knows of its event. These are the parameters of its statements, from $1 on. */
+enum
+{
+	EVENT_ID,
+	EVENT_STREAM,
+	EVENT_DURABLE,
+	EVENT_NUMBER,				/* a message's id, or a dead letter's failed_at */
+	EVENT_AGGREGATE_TYPE,
+	EVENT_AGGREGATE_ID,
+	EVENT_TYPE
+};
+
+/* It has copies of all that it needs, so no refresh can change what it acts on. It begins as zeros. */
+typedef struct TopAction
+{
+	TopVerb		verb;
+	TopStep		step;
+	bool		is_sent;		/* the link has the statement of this step */
+	char	   *event[TOP_PARAMETERS];	/* NULL for what the event lacks */
+	const char *payload_query;
+	PGresult   *facts;			/* what the look has found */
+	char		payload[TOP_PAYLOAD_BYTES + 128];
+	char		answer[2 * TOP_ERROR_SIZE]; /* of the last action; empty: none */
+	bool		has_succeeded;
+} TopAction;
+
+/* top_action.c */
+extern void top_action_begin(TopAction *action, int key, const TopSnapshot *now, int row);
+extern void top_action_show_payload(TopAction *action, const TopSnapshot *now, int row);
+extern bool top_action_is_open(const TopAction *action);
+extern void top_action_reply(TopAction *action, int key);
+extern bool top_action_work(TopAction *action, TopLink *link);
+extern void top_action_end(TopAction *action);
+
+/* top_statements.c */
+extern const char *top_look_query(const TopAction *action);
+extern const char *top_act_query(const TopAction *action);
+extern const char *top_payload_query(const TopSnapshot *now, int row);
 
 /* --------------------------------------------------------------------- frame */
 
@@ -246,6 +395,8 @@ typedef struct TopState
 	const char *trouble;		/* with the connection; NULL: none */
 	const char *where;
 	bool		interactive;
+	const TopAction *action;
+	int			followed;		/* row of a new result that is to stay chosen; -1: none */
 
 	/* Found out while the frame is made. */
 	int			rows;
@@ -255,6 +406,8 @@ typedef struct TopState
 
 /* top_text.c */
 extern void top_frame_add(TopFrame *frame, const char *format, ...) __attribute__((format(printf, 2, 3)));
+extern void top_frame_wrap(TopFrame *frame, const char *name, const char *value, int *skip);
+extern void top_frame_paragraph(TopFrame *frame, const char *look, const char *text);
 
 /* top_frame.c */
 extern void top_frame_make(TopFrame *frame, TopState *state, const TopSnapshot *now, const TopSnapshot *before);
@@ -262,6 +415,13 @@ extern void top_frame_make(TopFrame *frame, TopState *state, const TopSnapshot *
 /* top_table.c */
 extern void top_table_make(TopFrame *frame, TopState *state, const TopSnapshot *now, const TopSnapshot *before);
 extern void top_details_make(TopFrame *frame, TopState *state, const TopSnapshot *now);
+
+/* top_question.c */
+extern const char *top_fact(const TopAction *action, const char *name);
+extern bool top_fact_is(const TopAction *action, const char *name, const char *value);
+extern bool top_offers_all(const TopAction *action);
+extern void top_question_make(TopFrame *frame, const TopAction *action);
+extern void top_answer_make(TopAction *action, const TopCall *call);
 
 /* -------------------------------------------------------------------- screen */
 

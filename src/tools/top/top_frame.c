@@ -6,6 +6,7 @@
  */
 #include <stdarg.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "tools/top/top.h"
@@ -48,7 +49,7 @@ add_title(TopFrame *frame, const TopState *state, const TopSnapshot *now)
 {
 	Parts		parts = {.width = frame->width};
 	char		database[256];
-	const char *name = top_value(now, TOP_SUMMARY, 0, 0);
+	const char *name = top_value(now, TOP_SUMMARY, 0, SUMMARY_DATABASE);
 	const char *source = top_value(now, TOP_SOURCE, 0, 3);
 	PQconninfoOption *options = source == NULL ? NULL : PQconninfoParse(source, NULL);
 
@@ -65,8 +66,8 @@ add_title(TopFrame *frame, const TopState *state, const TopSnapshot *now)
 		put(&parts, TOP_BAD "NO DATA");
 	else if (state->paused)
 		put(&parts, TOP_WARN "PAUSED");
-	put(&parts, TOP_BOLD "%s%s", database, source == NULL ? "" : " (sidecar)");
-	put(&parts, "%s", top_value(now, TOP_SUMMARY, 0, 1));
+	put(&parts, TOP_BOLD "%s%s%s", database, source == NULL ? "" : " (sidecar)", now->server.is_source ? " (source)" : "");
+	put(&parts, "%s", top_value(now, TOP_SUMMARY, 0, SUMMARY_TIME));
 	if (state->interactive)
 		put(&parts, "every %gs", (double) state->interval_ms / 1000);
 	if (state->where[0] != '\0')
@@ -89,6 +90,11 @@ add_health(TopFrame *frame, const TopState *state, const TopSnapshot *now)
 		top_frame_add(frame, TOP_BAD "Reconnecting; the figures are old. %s", state->trouble);
 		return;
 	}
+	if (now->server.is_consumer)
+	{
+		top_frame_add(frame, TOP_DIM "You see your own queues. A monitor also sees their health.");
+		return;
+	}
 	if (verdict == NULL || strcmp(verdict, "ok") == 0)
 	{
 		top_frame_add(frame, TOP_GOOD "OK" TOP_PLAIN "  events flow");
@@ -107,10 +113,10 @@ add_flow(TopFrame *frame, const TopSnapshot *now, const TopSnapshot *before)
 {
 	static const char *const names[] = {"in", "out", "failed"};
 	Parts		parts = {.width = frame->width};
-	double		backlog = top_double(now, TOP_SUMMARY, 0, 3);
-	double		age = top_double(now, TOP_SUMMARY, 0, 4);
-	double		unhandled = top_double(now, TOP_SUMMARY, 0, 13);
-	double		scheduled = top_double(now, TOP_SUMMARY, 0, 14);
+	double		backlog = top_double(now, TOP_SUMMARY, 0, SUMMARY_BACKLOG);
+	double		age = top_double(now, TOP_SUMMARY, 0, SUMMARY_OLDEST);
+	double		unhandled = top_double(now, TOP_SUMMARY, 0, SUMMARY_UNHANDLED);
+	double		scheduled = top_double(now, TOP_SUMMARY, 0, SUMMARY_SCHEDULED);
 
 	put(&parts, "Waiting " TOP_BOLD "%s", top_number(backlog).text);
 	if (scheduled > 0)
@@ -126,7 +132,7 @@ add_flow(TopFrame *frame, const TopSnapshot *now, const TopSnapshot *before)
 	}
 	if (backlog > scheduled)
 		put(&parts, "oldest " TOP_BOLD "%s", age > 0 ? top_age(age).text : "-");
-	put(&parts, "in flight " TOP_BOLD "%s", top_number(top_double(now, TOP_SUMMARY, 0, 5)).text);
+	put(&parts, "in flight " TOP_BOLD "%s", top_number(top_double(now, TOP_SUMMARY, 0, SUMMARY_IN_FLIGHT)).text);
 	top_frame_add(frame, "%s", parts.text);
 }
 
@@ -151,33 +157,84 @@ add_source(TopFrame *frame, const TopSnapshot *now)
 	top_frame_add(frame, "%s", parts.text);
 }
 
+/* A count that stops at a limit says so. */
 static void
-add_trouble(TopFrame *frame, const TopSnapshot *now)
+put_count(Parts *parts, const char *name, const char *look, double count)
+{
+	put(parts, "%s %s%s%s", name, count > 0 ? look : TOP_BOLD, top_number(count).text, count >= TOP_MOST_COUNTED ? "+" : "");
+}
+
+/* The failing and parked messages. A sidecar only fills the queues of its source, so it cannot count theirs. */
+static void
+put_messages(Parts *parts, const TopSnapshot *now)
+{
+	const PGresult *counts = now->results[TOP_MESSAGES];
+	const char *failing = top_field(counts, 0, "failing");
+	const char *parked = top_field(counts, 0, "parked");
+	bool		has_queues = top_is_true(counts, 0, "has_queues");
+	bool		is_sidecar = PQntuples(now->results[TOP_SOURCE]) > 0;
+	bool		counts_failing = has_queues && !is_sidecar && now->server.has_failing;
+
+	if (counts_failing && failing != NULL)
+		put_count(parts, "Messages failing", TOP_WARN, strtod(failing, NULL));
+	if (parked != NULL && ((has_queues && !is_sidecar) || top_is_true(counts, 0, "has_handlers")))
+		put_count(parts, counts_failing ? "parked" : "Messages parked", TOP_BAD, strtod(parked, NULL));
+	if (has_queues && is_sidecar)
+		put(parts, "Queues are on the source");
+}
+
+/* The figures of a source, or of a consumer. Neither sees relays. */
+static void
+add_queue_figures(TopFrame *frame, const TopSnapshot *now)
 {
 	Parts		parts = {.width = frame->width};
-	double		dead = top_double(now, TOP_SUMMARY, 0, 10);
-	double		blocked = top_double(now, TOP_SUMMARY, 0, 11);
-	double		relays = top_double(now, TOP_SUMMARY, 0, 6);
-	double		active = top_double(now, TOP_SUMMARY, 0, 7);
+	double		unhandled = top_double(now, TOP_SUMMARY, 0, SUMMARY_UNHANDLED);
+
+	if (!now->server.is_consumer)
+		put_count(&parts, "Waiting", TOP_BOLD, top_double(now, TOP_SUMMARY, 0, SUMMARY_BACKLOG));
+	put_messages(&parts, now);
+	if (unhandled > 0)
+		put(&parts, "unhandled " TOP_BOLD "%s", top_number(unhandled).text);
+	top_frame_add(frame, "%s", parts.text);
+	if (now->server.is_source)
+		top_frame_add(frame, TOP_DIM "Relays, streams and dead letters are on the sidecar.");
+}
+
+static void
+add_trouble(TopFrame *frame, const TopState *state, const TopSnapshot *now)
+{
+	Parts		parts = {.width = frame->width};
+	double		dead = top_double(now, TOP_SUMMARY, 0, SUMMARY_DEAD);
+	double		blocked = top_double(now, TOP_SUMMARY, 0, SUMMARY_BLOCKED);
+	double		relays = top_double(now, TOP_SUMMARY, 0, SUMMARY_RELAYS);
+	double		active = top_double(now, TOP_SUMMARY, 0, SUMMARY_ACTIVE_RELAYS);
 	char		server[256];
 
 	put(&parts, "Dead letters %s%s", dead > 0 ? TOP_WARN : TOP_BOLD, top_number(dead).text);
 	put(&parts, "blocked %s%s", blocked > 0 ? TOP_BAD : TOP_BOLD, top_number(blocked).text);
-	put(&parts, "retried " TOP_BOLD "%s", top_number(top_double(now, TOP_SUMMARY, 0, 12)).text);
+	put(&parts, "retried " TOP_BOLD "%s", top_number(top_double(now, TOP_SUMMARY, 0, SUMMARY_RETRIED)).text);
 	put(&parts, "relays %s%.0f of %.0f", active < 1 ? TOP_BAD : active < relays ? TOP_WARN :
 																				  TOP_BOLD,
 		active, relays);
-	if (top_value(now, TOP_SUMMARY, 0, 8) != NULL)
+	if (top_value(now, TOP_SUMMARY, 0, SUMMARY_SERVER) != NULL)
 	{
-		top_clean(top_value(now, TOP_SUMMARY, 0, 8), server, sizeof(server));
+		top_clean(top_value(now, TOP_SUMMARY, 0, SUMMARY_SERVER), server, sizeof(server));
 		put(&parts, "%s", server);
 	}
-	if (top_value(now, TOP_SUMMARY, 0, 9) != NULL)
+	if (top_value(now, TOP_SUMMARY, 0, SUMMARY_STREAM) != NULL)
 	{
-		top_clean(top_value(now, TOP_SUMMARY, 0, 9), server, sizeof(server));
+		top_clean(top_value(now, TOP_SUMMARY, 0, SUMMARY_STREAM), server, sizeof(server));
 		put(&parts, "stream %s", server);
 	}
-	top_frame_add(frame, "%s", parts.text);
+	/* In a pipe, another line would move those that programs read. */
+	if (state->interactive)
+	{
+		top_frame_add(frame, "%s", parts.text);
+		parts = (Parts) {.width = frame->width};
+	}
+	put_messages(&parts, now);
+	if (parts.used > 0)
+		top_frame_add(frame, "%s", parts.text);
 }
 
 /* One stage of an event's way: the median and what is above it. */
@@ -239,7 +296,7 @@ add_spark(TopFrame *frame, const TopSnapshot *now)
 
 /* A narrow screen has no space after a view's key. Where that is not enough, only the chosen name is in full. */
 static void
-add_tabs(TopFrame *frame, const TopState *state)
+add_tabs(TopFrame *frame, const TopState *state, const TopServer *server)
 {
 	char		line[TOP_LINE] = "";
 	int			needed = -1;
@@ -252,9 +309,10 @@ add_tabs(TopFrame *frame, const TopState *state)
 		bool		narrow = needed > frame->width;
 		bool is_cut = needed - TOP_VIEWS > frame->width && !chosen;
 		size_t		used = strlen(line);
+		const char *look = top_server_lacks(server, (TopViewId) i) == NULL ? "" : TOP_DIM;
 
-		snprintf(line + used, sizeof(line) - used, "%s%s%d%s%.*s%s", i == 0 ? "" : " ", chosen ? TOP_CHOSEN : "", (i + 1) % 10, narrow ? "" : " ",
-				 is_cut ? 4 : 16, top_views[i].title, chosen ? TOP_PLAIN : "");
+		snprintf(line + used, sizeof(line) - used, "%s%s%d%s%.*s" TOP_PLAIN, i == 0 ? "" : " ", chosen ? TOP_CHOSEN : look,
+				 (i + 1) % 10, narrow ? "" : " ", is_cut ? 4 : 16, top_views[i].title);
 	}
 	top_frame_add(frame, "%s", line);
 }
@@ -267,6 +325,8 @@ static const char *const help_lines[] = {
 	"up, down, PgUp, PgDn, Home, End, j, k   choose a row",
 	"Enter        open a type's subjects, their dead letters, or a row's details",
 	"Esc          back",
+	"R P D        retry, park or discard the chosen message, after a question",
+	"R D          redrive or discard the chosen dead letter, after a question",
 	"< >          sort by the previous or next column",
 	"r            reverse the sort order",
 	"space        pause",
@@ -278,6 +338,8 @@ static const char *const help_lines[] = {
 	"Waiting      committed and not published yet",
 	"scheduled    waiting events that are not due yet",
 	"unhandled    messages that are known to wait for subscriptions and queues",
+	"failing      messages of queues that have failed, and get another attempt",
+	"parked       messages that wait for you, with those behind them",
 	"in, out      events committed and published per second",
 	"Commit to ack, enqueue to commit, ack to settle: see outbox.latency",
 	"A large backlog is estimated from a sample.",
@@ -296,13 +358,29 @@ add_help(TopFrame *frame, TopState *state)
 }
 
 static void
-add_keys(TopFrame *frame, const TopState *state)
+add_replies(TopFrame *frame, const TopAction *action)
+{
+	Parts		parts = {.width = frame->width};
+
+	if (action->step == STEP_ASKING)
+		put(&parts, TOP_BOLD "y" TOP_PLAIN " yes");
+	else
+		put(&parts, "Waiting for the server");
+	if (action->step != STEP_ACTING)
+		put(&parts, TOP_BOLD "n" TOP_PLAIN " no");
+	if (action->step == STEP_ASKING && top_offers_all(action))
+		put(&parts, TOP_BOLD "a" TOP_PLAIN " retry all %s parked messages of %s", top_fact(action, "in_queue"),
+			top_fact_is(action, "is_queue", "t") ? "the queue" : "the subscription");
+	top_frame_add(frame, "%s", parts.text);
+}
+
+static void
+add_keys(TopFrame *frame, const TopState *state, const TopSnapshot *now)
 {
 	Parts		parts = {.width = frame->width};
 	char		filter[256];
+	bool		has_row = !state->help && now->view == state->view && state->chosen_source >= 0;
 
-	while (frame->count < frame->height - 1)
-		top_frame_add(frame, "%s", "");
 	if (state->filter[0] != '\0')
 	{
 		top_clean(state->filter, filter, sizeof(filter));
@@ -315,54 +393,92 @@ add_keys(TopFrame *frame, const TopState *state)
 	put(&parts, "? help");
 	if (state->help || state->details || state->filter[0] != '\0')
 		put(&parts, "Esc back");
+	if (has_row && state->view == TOP_FAILING && now->server.may_retry)
+		put(&parts, TOP_BOLD "R" TOP_PLAIN " retry  " TOP_BOLD "P" TOP_PLAIN " park  " TOP_BOLD "D" TOP_PLAIN " discard");
+	if (has_row && state->view == TOP_DEAD && now->server.may_redrive)
+		put(&parts, TOP_BOLD "R" TOP_PLAIN " redrive  " TOP_BOLD "D" TOP_PLAIN " discard");
+	if (has_row && !state->details && (state->view == TOP_FAILING || state->view == TOP_DEAD))
+		put(&parts, "Enter details");
 	put(&parts, "space %s", state->paused ? "resume" : "pause");
 	if (!state->help && !state->details)
 	{
 		put(&parts, "< > r sort");
-		put(&parts, "Enter more");
+		if (state->view != TOP_FAILING && state->view != TOP_DEAD)
+			put(&parts, "Enter more");
 		put(&parts, "Tab view");
 		put(&parts, "+ - interval");
 	}
 	top_frame_add(frame, "%s", parts.text);
 }
 
+static void
+add_figures(TopFrame *frame, const TopState *state, const TopSnapshot *now, const TopSnapshot *before)
+{
+	add_health(frame, state, now);
+	if (now->server.is_source || now->server.is_consumer)
+	{
+		add_queue_figures(frame, now);
+		return;
+	}
+	add_flow(frame, now, before);
+	add_source(frame, now);
+	add_trouble(frame, state, now);
+	if (frame->height > 0 && frame->height < SMALL)
+		return;
+	add_latencies(frame, now);
+	if (state->interactive)
+		add_spark(frame, now);
+}
+
+static void
+add_view(TopFrame *frame, TopState *state, const TopSnapshot *now, const TopSnapshot *before)
+{
+	const char *lack = top_server_lacks(&now->server, state->view);
+
+	if (state->interactive)
+		add_tabs(frame, state, &now->server);
+	else
+		top_frame_add(frame, "%s:", top_views[state->view].title);
+	top_frame_paragraph(frame, state->action->has_succeeded ? TOP_GOOD : TOP_WARN, state->action->answer);
+	if (lack != NULL)
+	{
+		top_frame_paragraph(frame, TOP_PLAIN, lack);
+		state->rows = 0;
+		state->chosen_source = -1;
+	}
+	else if (now->view != state->view || strcmp(now->filter, state->filter) != 0)
+		top_frame_add(frame, TOP_DIM "...");
+	else if (state->details)
+		top_details_make(frame, state, now);
+	else
+		top_table_make(frame, state, now, before);
+}
+
 /* All lines. */
 void
 top_frame_make(TopFrame *frame, TopState *state, const TopSnapshot *now, const TopSnapshot *before)
 {
-	bool		small = frame->height > 0 && frame->height < SMALL;
+	bool		asks = top_action_is_open(state->action);
 
 	frame->count = 0;
 	add_title(frame, state, now);
 	if (state->help)
 		add_help(frame, state);
+	else if (asks)
+		top_question_make(frame, state->action);
 	else
 	{
-		add_health(frame, state, now);
-		add_flow(frame, now, before);
-		add_source(frame, now);
-		add_trouble(frame, now);
-		if (!small)
-		{
-			add_latencies(frame, now);
-			if (state->interactive)
-				add_spark(frame, now);
-		}
-		if (state->interactive)
-			add_tabs(frame, state);
-		else
-			top_frame_add(frame, "%s:", top_views[state->view].title);
-		if (now->view != state->view || strcmp(now->filter, state->filter) != 0)
-			top_frame_add(frame, TOP_DIM "...");
-		else if (state->details)
-			top_details_make(frame, state, now);
-		else
-			top_table_make(frame, state, now, before);
+		add_figures(frame, state, now, before);
+		add_view(frame, state, now, before);
 	}
-	if (state->interactive)
-	{
-		/* the last line is for the keys, whatever is above it */
-		frame->count = frame->count < frame->height ? frame->count : frame->height - 1;
-		add_keys(frame, state);
-	}
+	if (!state->interactive)
+		return;
+	/* the last line is for the keys, whatever is above it */
+	frame->count = frame->count < frame->height ? frame->count : frame->height - 1;
+	while (frame->count < frame->height - 1)
+		top_frame_add(frame, "%s", "");
+	if (asks)
+		add_replies(frame, state->action);
+	else
+		add_keys(frame, state, now);
 }

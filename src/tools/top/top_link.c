@@ -1,8 +1,8 @@
 /*
  * top_link.c
- *	  The connection of outbox-top: connects, asks for snapshots, and connects
- *	  again when the server is gone. Nothing here waits: the caller polls the
- *	  socket and calls top_link_work().
+ *	  The connection of outbox-top: connects, asks for snapshots, makes calls,
+ *	  and connects again when the server is gone. Nothing here waits: the caller
+ *	  polls the socket and calls top_link_work().
  */
 #include <poll.h>
 #include <stdio.h>
@@ -14,34 +14,35 @@
 #define RETRY_US 500000
 #define CONNECT_US 10000000
 #define ANSWER_US 30000000
+#define TEXT_OID 25
 
-static const char setup_query[] =
-	"SET client_encoding = 'UTF8'; SET default_transaction_read_only = on; SET statement_timeout = '10s'; SET lock_timeout = '5s'; SET jit = off;"
-	"SET DateStyle = ISO; SET IntervalStyle = postgres; SET extra_float_digits = 1;"
-	"SELECT extversion, EXISTS (SELECT FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace"
-	" WHERE n.nspname = 'outbox' AND c.relname = 'stream_status' AND pg_catalog.has_table_privilege(c.oid, 'SELECT')),"
-	" EXISTS (SELECT FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace"
-	" WHERE n.nspname = 'outbox' AND c.relname = 'bridge_status' AND pg_catalog.has_table_privilege(c.oid, 'SELECT')),"
-	" EXISTS (SELECT FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace"
-	" WHERE n.nspname = 'outbox' AND c.relname = 'failing_messages' AND pg_catalog.has_any_column_privilege(c.oid, 'SELECT'))"
-	" FROM pg_catalog.pg_extension WHERE extname = 'outbox'";
+/*
+ * Each transaction has its own settings, because a pooler would hand those of
+ * the session to the application.
+ */
+#define SETTINGS \
+	"SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL statement_timeout = '10s'; SET LOCAL jit = off;" \
+	"SET LOCAL DateStyle = ISO; SET LOCAL IntervalStyle = postgres; SET LOCAL extra_float_digits = 1;"
+#define READING "SET TRANSACTION READ ONLY; SET LOCAL lock_timeout = '5s';" SETTINGS
 
-/* In the order of TopResult; the source and the rows of a view follow. */
-static const char common_query[] =
-	"SELECT pg_catalog.current_database(), pg_catalog.to_char(pg_catalog.clock_timestamp(), 'HH24:MI:SS'),"
-	" extract(epoch FROM pg_catalog.clock_timestamp()), s.*, t.dead_letters, t.blocked_aggregates, t.retried,"
-	" coalesce(" TOP_MANY_QUEUED " + (SELECT coalesce(sum(pending + held), 0) FROM outbox.subscriptions),"
-	" (SELECT sum((pg_catalog.to_jsonb(u) ->> 'waiting')::bigint) FROM outbox.subscriptions u)),"
-	" (SELECT sum((pg_catalog.to_jsonb(r) ->> 'scheduled')::bigint) FROM outbox.stat_relays r)"
-	" FROM (SELECT sum(backlog), extract(epoch FROM max(oldest_pending_age)), sum(in_flight), count(*) FILTER (WHERE pid IS NOT NULL OR state = 'idle'),"
-	" count(*) FILTER (WHERE state IN ('active', 'idle')),"
-	" min(server), min(stream) FROM outbox.status() WHERE database = pg_catalog.current_database()) s, outbox.trouble() t;"
-	"SELECT verdict, reason, detail, remedy FROM outbox.health();"
-	"SELECT stage, samples, p50_ms / 1000, p95_ms / 1000, p99_ms / 1000, max_ms / 1000 FROM outbox.latency;"
-	"SELECT extract(epoch FROM minute)::bigint / 60, enqueued, published, failed FROM outbox.throughput ORDER BY minute DESC LIMIT 121;";
-static const char source_query[] =
-	"SELECT extract(epoch FROM pg_catalog.clock_timestamp() - last_contact_at), extract(epoch FROM lag), state, conninfo FROM outbox.bridge_status;";
-static const char no_source_query[] = "SELECT WHERE false;";
+/* A client that is suspended in a call must not keep its locks. */
+#define BEGIN_CALL \
+	"BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '10s';" TOP_BY_INDEX
+
+static const char begin_reading[] = BEGIN_CALL READING;
+static const char begin_writing[] = BEGIN_CALL "SET LOCAL lock_timeout = '1s';" SETTINGS;
+
+static bool
+is_calling(const TopLink *link)
+{
+	return link->state == LINK_BEGIN || link->state == LINK_CALL || link->state == LINK_END;
+}
+
+static bool
+expects_answer(const TopLink *link)
+{
+	return link->state == LINK_SETUP || link->state == LINK_BUSY || is_calling(link);
+}
 
 /* The message may be link->error itself. */
 static void
@@ -71,6 +72,12 @@ static void
 go_down(TopLink *link, const char *message)
 {
 	take_error(link, message);
+	if (is_calling(link))
+	{
+		link->call.is_over = true;
+		if (link->call.error[0] == '\0')
+			strcpy(link->call.error, link->error);
+	}
 	PQfinish(link->connection);
 	link->connection = NULL;
 	top_snapshot_free(link->asked);
@@ -97,18 +104,42 @@ start_connecting(TopLink *link)
 	link->until_us = cli_now_us() + CONNECT_US;
 }
 
+/* After a statement was handed to libpq, with the result of that. */
 static void
-send_query(TopLink *link, const char *query, LinkState state)
+await_answer(TopLink *link, int is_sent, LinkState state)
 {
-	if (PQsendQuery(link->connection, query) == 0)
-	{
-		go_down(link, PQerrorMessage(link->connection));
-		return;
-	}
 	link->state = state;
 	link->received = 0;
 	link->refused = false;
 	link->until_us = cli_now_us() + ANSWER_US;
+	if (!is_sent)
+		go_down(link, PQerrorMessage(link->connection));
+}
+
+/* Sends statements that only read, after those that set up their transaction. */
+static void
+send_reading(TopLink *link, const char *first, const char *query, LinkState state)
+{
+	char	   *text;
+
+	if (asprintf(&text, "%s" READING "%s", first, query) < 0)
+	{
+		go_down(link, "out of memory");
+		return;
+	}
+	await_answer(link, PQsendQuery(link->connection, text), state);
+	free(text);
+}
+
+/* A database in SQL_ASCII can hold any bytes. It would refuse to send those that are no UTF-8. */
+static const char *
+encoding_statement(const TopLink *link)
+{
+	const char *encoding = PQparameterStatus(link->connection, "server_encoding");
+
+	if (encoding != NULL && strcmp(encoding, "SQL_ASCII") == 0)
+		return "SET client_encoding = 'SQL_ASCII';";
+	return "SET client_encoding = 'UTF8';";
 }
 
 static void
@@ -122,7 +153,7 @@ go_on_connecting(TopLink *link)
 		(void) PQsetnonblocking(link->connection, 1);
 		(void) PQsetNoticeProcessor(link->connection, ignore_notice, NULL);
 		snprintf(link->where, sizeof(link->where), "%s", PQhost(link->connection) == NULL ? "" : PQhost(link->connection));
-		send_query(link, setup_query, LINK_SETUP);
+		send_reading(link, encoding_statement(link), top_setup_query, LINK_SETUP);
 	}
 }
 
@@ -140,15 +171,11 @@ take_result(TopLink *link, PGresult *result)
 	}
 	if (status != PGRES_TUPLES_OK && status != PGRES_COMMAND_OK)
 		take_error(link, PQresultErrorMessage(result));
-	else if (link->state == LINK_SETUP && PQntuples(result) > 0)
+	else if (link->state == LINK_SETUP && status == PGRES_TUPLES_OK && !top_server_read(&link->server, result))
 	{
-		link->has_stream_status = PQgetvalue(result, 0, 1)[0] == 't';
-		link->has_bridge_status = PQgetvalue(result, 0, 2)[0] == 't';
-		link->has_failing_messages = PQgetvalue(result, 0, 3)[0] == 't';
-	}
-	else if (link->state == LINK_SETUP && status == PGRES_TUPLES_OK)
-	{
-		snprintf(message, sizeof(message), "database \"%s\" has no extension outbox: connect to its sidecar if it has the kit, or else run CREATE EXTENSION outbox",
+		snprintf(message, sizeof(message),
+				 "database \"%s\" has no extension outbox, and no kit of 1.6.0 or newer: "
+				 "connect to its sidecar if it has an older kit, or else run CREATE EXTENSION outbox",
 				 PQdb(link->connection));
 		take_error(link, message);
 	}
@@ -174,11 +201,82 @@ finish_query(TopLink *link)
 	else
 	{
 		link->error[0] = '\0';
-		link->asked->at = top_double(link->asked, TOP_SUMMARY, 0, 2);
+		link->asked->at = top_double(link->asked, TOP_SUMMARY, 0, SUMMARY_EPOCH);
 		top_snapshot_free(link->ready);
 		link->ready = link->asked;
 	}
 	link->asked = NULL;
+}
+
+/* Keeps the server's words, without the context, which is of no use on the screen. */
+static void
+take_refusal(TopCall *call, const PGresult *result)
+{
+	const char *code = PQresultErrorField(result, PG_DIAG_SQLSTATE);
+	const char *detail = PQresultErrorField(result, PG_DIAG_MESSAGE_DETAIL);
+	const char *hint = PQresultErrorField(result, PG_DIAG_MESSAGE_HINT);
+
+	if (code != NULL && strcmp(code, "55P03") == 0)
+		hint = "Another session holds a lock. Try again.";
+	if (code == NULL)
+		snprintf(call->error, sizeof(call->error), "%s", PQresultErrorMessage(result));
+	else
+		snprintf(call->error, sizeof(call->error), "%s. %s%s%s", PQresultErrorField(result, PG_DIAG_MESSAGE_PRIMARY),
+				 detail == NULL ? "" : detail, detail == NULL ? "" : " ", hint == NULL ? "" : hint);
+	top_clean(call->error, call->error, sizeof(call->error));
+}
+
+static void
+take_call_result(TopLink *link, PGresult *result)
+{
+	TopCall    *call = &link->call;
+	ExecStatusType status = PQresultStatus(result);
+
+	if (status == PGRES_TUPLES_OK && call->result == NULL)
+	{
+		call->result = result;
+		return;
+	}
+	if (status != PGRES_COMMAND_OK && call->error[0] == '\0')
+		take_refusal(call, result);
+	else if (strcmp(PQcmdStatus(result), "COMMIT") == 0)
+	{
+		call->is_committed = true;
+		call->is_in_doubt = false;
+	}
+	PQclear(result);
+}
+
+/* A step of a call has all its results. What has changed nothing is rolled back, with all that it has prepared. */
+static void
+continue_call(TopLink *link)
+{
+	static const Oid types[TOP_PARAMETERS] = {TEXT_OID, TEXT_OID, TEXT_OID, TEXT_OID, TEXT_OID, TEXT_OID, TEXT_OID};
+	TopCall    *call = &link->call;
+	bool		is_refused = call->error[0] != '\0';
+
+	if (PQstatus(link->connection) != CONNECTION_OK)
+		go_down(link, PQerrorMessage(link->connection));
+	else if (link->state == LINK_END)
+	{
+		call->is_over = true;
+		link->state = LINK_IDLE;
+	}
+	else if (link->state == LINK_BEGIN && !is_refused)
+	{
+		const char *const *values = (const char *const *) call->parameters;
+
+		await_answer(link, PQsendQueryParams(link->connection, call->query, TOP_PARAMETERS, types, values, NULL, NULL, 0),
+					 LINK_CALL);
+	}
+	else
+	{
+		bool		commits = call->writes && !is_refused && PQntuples(call->result) == 1 &&
+			strtod(PQgetvalue(call->result, 0, 0), NULL) > 0;
+
+		call->is_in_doubt = commits;
+		await_answer(link, PQsendQuery(link->connection, commits ? "COMMIT" : "ROLLBACK"), LINK_END);
+	}
 }
 
 static void
@@ -197,10 +295,16 @@ read_answers(TopLink *link)
 		result = PQgetResult(link->connection);
 		if (result == NULL)
 		{
-			finish_query(link);
+			if (is_calling(link))
+				continue_call(link);
+			else
+				finish_query(link);
 			return;
 		}
-		take_result(link, result);
+		if (is_calling(link))
+			take_call_result(link, result);
+		else
+			take_result(link, result);
 	}
 }
 
@@ -234,7 +338,7 @@ top_link_work(TopLink *link)
 			break;
 		default:
 			read_answers(link);
-			if (late && (link->state == LINK_BUSY || link->state == LINK_SETUP))
+			if (expects_answer(link) && now_us >= link->until_us)
 				go_down(link, "the server does not answer");
 			break;
 	}
@@ -244,32 +348,56 @@ top_link_work(TopLink *link)
 void
 top_link_ask(TopLink *link, TopViewId view, const char *filter)
 {
-	const TopView *wanted = &top_views[view];
-	bool is_up_to_date = view == TOP_FAILING ? link->has_failing_messages : link->has_stream_status;
-	const char *rows_query = is_up_to_date || wanted->old_query == NULL ? wanted->query : wanted->old_query;
 	char	   *literal = filter[0] == '\0' ? NULL : PQescapeLiteral(link->connection, filter, strlen(filter));
-	size_t		size = sizeof(common_query) + sizeof(source_query) + strlen(rows_query) + (literal == NULL ? 8 : strlen(literal)) + 1;
-	char	   *query = malloc(size);
-	int used;
+	char	   *query = top_refresh_query(&link->server, view, literal == NULL ? "NULL" : literal);
 
 	link->asked = calloc(1, sizeof(TopSnapshot));
 	if (query == NULL || link->asked == NULL)
-	{
-		free(query);
 		go_down(link, "out of memory");
-		return;
+	else
+	{
+		link->asked->server = link->server;
+		link->asked->view = view;
+		snprintf(link->asked->filter, sizeof(link->asked->filter), "%s", filter);
+		send_reading(link, "", query, LINK_BUSY);
 	}
-	link->asked->view = view;
-	snprintf(link->asked->filter, sizeof(link->asked->filter), "%s", filter);
-	used = snprintf(query, size, "%s%s", common_query, link->has_bridge_status ? source_query : no_source_query);
-	/* the views' queries have at most one "%s" */
-#pragma GCC diagnostic push
-#pragma GCC diagnostic ignored "-Wformat-nonliteral"
-	snprintf(query + used, size - (size_t) used, rows_query, literal == NULL ? "NULL" : literal);
-#pragma GCC diagnostic pop
-	send_query(link, query, LINK_BUSY);
 	PQfreemem(literal);
 	free(query);
+}
+
+static void
+clear_call(TopCall *call)
+{
+	free(call->query);
+	for (int i = 0; i < TOP_PARAMETERS; i++)
+		free(call->parameters[i]);
+	PQclear(call->result);
+	*call = (TopCall) {0};
+}
+
+/*
+ * Begins a call on an idle link; link->call gets its outcome. The link frees the
+ * query, which is NULL if memory has run out, and copies the parameters.
+ */
+void
+top_link_call(TopLink *link, char *query, char *const *parameters, bool writes)
+{
+	TopCall    *call = &link->call;
+	bool		is_complete = query != NULL;
+
+	clear_call(call);
+	call->query = query;
+	call->writes = writes;
+	for (int i = 0; i < TOP_PARAMETERS; i++)
+	{
+		if (parameters[i] != NULL && (call->parameters[i] = strdup(parameters[i])) == NULL)
+			is_complete = false;
+	}
+	link->state = LINK_BEGIN;
+	if (is_complete)
+		await_answer(link, PQsendQuery(link->connection, writes ? begin_writing : begin_reading), LINK_BEGIN);
+	else
+		go_down(link, "out of memory");
 }
 
 /* What to poll for. Without a connection the socket is -1, which poll() ignores. */
@@ -280,7 +408,7 @@ top_link_socket(const TopLink *link)
 
 	if (link->state == LINK_CONNECTING && link->polling == PGRES_POLLING_WRITING)
 		wanted.events = POLLOUT;
-	else if ((link->state == LINK_BUSY || link->state == LINK_SETUP) && PQflush(link->connection) == 1)
+	else if (expects_answer(link) && PQflush(link->connection) == 1)
 		wanted.events |= POLLOUT;
 	wanted.fd = PQsocket(link->connection);
 	return wanted;
@@ -292,6 +420,7 @@ top_link_close(TopLink *link)
 	PQfinish(link->connection);
 	top_snapshot_free(link->asked);
 	top_snapshot_free(link->ready);
+	clear_call(&link->call);
 }
 
 void

@@ -1,7 +1,7 @@
 /*
  * top_main.c
  *	  outbox-top: how the events of a database flow, on a terminal, live. It is a
- *	  client that reads views, and needs no more rights than pg_monitor has.
+ *	  client that reads views and calls functions, with the connected role's rights.
  *
  * One loop waits for keys, the server, signals and the time. Signals are let in
  * while it waits only, so that none is missed and no code is interrupted.
@@ -33,6 +33,7 @@ typedef struct Top
 	const TopOptions *options;
 	TopLink		link;
 	TopState	state;
+	TopAction	action;
 	TopFrame	frame;
 	TopSnapshot *now;
 	TopSnapshot *before;
@@ -89,38 +90,65 @@ wait_for(Top *top, int64_t until_us, bool keys)
 		interrupted = 1;		/* the terminal is gone */
 }
 
+static void
+ask_if_due(Top *top)
+{
+	TopState   *state = &top->state;
+	int64_t		now_us = cli_now_us();
+	int64_t		interval_us = state->interval_ms * 1000;
+
+	if (top->link.state != LINK_IDLE || (!top->asked_other && (now_us < top->next_us || state->paused)))
+		return;
+	/* A source or a consumer lacks the usual first view. */
+	if (top->taken == 0 && !top->options->has_view && top_server_lacks(&top->link.server, state->view) != NULL)
+		state->view = TOP_FAILING;
+	top_link_ask(&top->link, state->view, state->filter);
+	top->asked_other = false;
+	top->next_us = now_us + (top->taken == 0 && interval_us > FIRST_WAIT_US ? FIRST_WAIT_US : interval_us);
+	top_link_work(&top->link);
+}
+
+static void
+take_snapshot(Top *top, TopSnapshot *taken)
+{
+	TopState   *state = &top->state;
+
+	/* A key acts on the chosen row, so a refresh must not put another one under the cursor. */
+	if (top->now != NULL && state->chosen_source >= 0 && (taken->view == TOP_FAILING || taken->view == TOP_DEAD))
+		state->chosen_source = state->followed = top_same_row(top->now, state->chosen_source, taken);
+	/* rates want a distance: a snapshot taken for another view at once doesn't make one */
+	if (top->now != NULL && top->now->view != taken->view && taken->at - top->now->at < 0.5)
+		top_snapshot_free(top->now);
+	else
+	{
+		top_snapshot_free(top->before);
+		top->before = top->now;
+	}
+	top->now = taken;
+	top->taken++;
+}
+
 /* Asks when it is time; sees to what has come. Returns whether a snapshot has. */
 static bool
 advance(Top *top)
 {
 	TopSnapshot *taken;
 	TopState   *state = &top->state;
-	int64_t		now_us;
 
 	top_link_work(&top->link);
-	now_us = cli_now_us();
-	if (top->link.state == LINK_IDLE && (top->asked_other || (now_us >= top->next_us && !state->paused)))
+	if (top_action_work(&top->action, &top->link))
 	{
-		top_link_ask(&top->link, state->view, state->filter);
-		top->asked_other = false;
-		top->next_us = now_us + (top->taken == 0 && state->interval_ms * 1000 > FIRST_WAIT_US ? FIRST_WAIT_US : state->interval_ms * 1000);
-		top_link_work(&top->link);
+		state->details = false;
+		top->asked_other = true;
 	}
+	/* details are of one row of one snapshot */
+	if (state->details)
+		return false;
+	ask_if_due(top);
 	taken = top->link.ready;
 	top->link.ready = NULL;
 	if (taken != NULL)
-	{
-		/* rates want a distance: a snapshot taken for another view at once doesn't make one */
-		if (top->now != NULL && top->now->view != taken->view && taken->at - top->now->at < 0.5)
-			top_snapshot_free(top->now);
-		else
-		{
-			top_snapshot_free(top->before);
-			top->before = top->now;
-		}
-		top->now = taken;
-		top->taken++;
-	}
+		take_snapshot(top, taken);
 	state->where = top->link.where;
 	state->trouble = top->link.error[0] == '\0' ? NULL : top->link.error;
 	return taken != NULL;
@@ -130,6 +158,8 @@ advance(Top *top)
 static bool
 first_snapshot(Top *top)
 {
+	const char *lack;
+
 	while (!advance(top))
 	{
 		if (top->state.trouble != NULL)
@@ -143,7 +173,10 @@ first_snapshot(Top *top)
 		if (interrupted)
 			return false;
 	}
-	return true;
+	lack = top_server_lacks(&top->now->server, top->state.view);
+	if (lack != NULL)
+		fprintf(stderr, "outbox-top: %s\n", lack);
+	return lack == NULL;
 }
 
 /* ---------------------------------------------------------------------- keys */
@@ -160,6 +193,7 @@ go_to(Top *top, TopViewId view, const char *filter)
 	state->view = view;
 	strcpy(state->filter, chosen);
 	state->chosen = state->first = state->scroll = 0;
+	state->chosen_source = state->followed = -1;
 	state->details = state->help = false;
 	top->asked_other = true;
 }
@@ -179,9 +213,31 @@ enter(Top *top)
 		/* what is looked at stands still */
 		state->details = true;
 		state->scroll = 0;
+		top_action_show_payload(&top->action, top->now, state->chosen_source);
 	}
 	else if (type != NULL)
 		go_to(top, state->view == TOP_TYPES ? TOP_SUBJECTS : TOP_DEAD, type);
+}
+
+/* The next or previous view that this database has for this role. */
+static void
+go_beside(Top *top, int step)
+{
+	TopViewId	view = top->state.view;
+
+	do
+		view = (TopViewId) (((int) view + step + TOP_VIEWS) % TOP_VIEWS);
+	while (top_server_lacks(&top->now->server, view) != NULL);
+	go_to(top, view, "");
+}
+
+static void
+act(Top *top, int key)
+{
+	const TopState *state = &top->state;
+
+	if (!state->help && top->now->view == state->view && state->chosen_source >= 0)
+		top_action_begin(&top->action, key, top->now, state->chosen_source);
 }
 
 static void
@@ -254,10 +310,10 @@ handle_motion(Top *top, int key)
 			break;
 		case '\t':
 		case KEY_RIGHT:
-			go_to(top, (TopViewId) ((state->view + 1) % TOP_VIEWS), "");
+			go_beside(top, 1);
 			break;
 		case KEY_LEFT:
-			go_to(top, (TopViewId) ((state->view + TOP_VIEWS - 1) % TOP_VIEWS), "");
+			go_beside(top, -1);
 			break;
 		default:
 			break;
@@ -295,6 +351,11 @@ handle_key(Top *top, int key)
 		case 'r':
 			state->down[state->view] = !state->down[state->view];
 			break;
+		case 'R':
+		case 'P':
+		case 'D':
+			act(top, key);
+			break;
 		case '+':
 		case '-':
 			change_interval(top, key == '+');
@@ -319,19 +380,51 @@ handle_key(Top *top, int key)
 	}
 }
 
+static bool
+is_too_small(const TopFrame *frame)
+{
+	return frame->width < LEAST_WIDTH || frame->height < LEAST_HEIGHT;
+}
+
+/* An open question takes the keys. Only one that the user can have read is confirmed. */
+static void
+take_key(Top *top, int key)
+{
+	TopAction  *action = &top->action;
+
+	if (key == KEY_RESIZE)
+		return;
+	if (!top_action_is_open(action))
+	{
+		action->answer[0] = '\0';
+		handle_key(top, key);
+	}
+	else if (key == ESCAPE || key == 'n' || key == 'q')
+		top_action_reply(action, 'n');
+	else if (!is_too_small(&top->frame))
+		top_action_reply(action, key);
+}
+
 /* ------------------------------------------------------------------- running */
 
 static void
 make_frame(Top *top)
 {
 	getmaxyx(stdscr, top->frame.height, top->frame.width);
-	if (top->frame.width < LEAST_WIDTH || top->frame.height < LEAST_HEIGHT)
+	if (is_too_small(&top->frame))
 	{
 		top->frame.count = 0;
 		top_frame_add(&top->frame, "too small");
 	}
 	else
 		top_frame_make(&top->frame, &top->state, top->now, top->before);
+}
+
+/* --count does not end the program before an action has its answer. */
+static bool
+has_counted_out(const Top *top)
+{
+	return top->options->count > 0 && top->taken > top->options->count && !top_action_is_open(&top->action);
 }
 
 static int
@@ -346,7 +439,7 @@ run_screen(Top *top)
 				getenv("TERM") == NULL ? "" : getenv("TERM"));
 		return TOP_USAGE;
 	}
-	while (!top->over && !interrupted && (top->options->count <= 0 || top->taken <= top->options->count))
+	while (!top->over && !interrupted && !has_counted_out(top))
 	{
 		if (resized)
 		{
@@ -358,15 +451,11 @@ run_screen(Top *top)
 		wait_for(top, top->state.paused || top->state.details ? -1 : top->next_us, true);
 		while ((key = getch()) != ERR)
 		{
-			handle_key(top, key);
+			take_key(top, key);
 			/* what a key means depends on what the one before has led to */
 			make_frame(top);
 		}
-		/* details are of one row of one snapshot */
-		if (!top->state.details)
-			(void) advance(top);
-		else
-			top_link_work(&top->link);
+		(void) advance(top);
 	}
 	top_screen_close();
 	return interrupted ? TOP_INTERRUPTED : TOP_DONE;
@@ -438,6 +527,8 @@ main(int argc, char **argv)
 		top.state.down[i] = top_views[i].down;
 	}
 	top.state.view = options.view;
+	top.state.action = &top.action;
+	top.state.chosen_source = top.state.followed = -1;
 	top.state.interval_ms = options.interval_ms;
 	if (options.sort >= 0)
 		sort_by(&top.state, options.sort - top.state.sort[options.view]);
@@ -448,6 +539,7 @@ main(int argc, char **argv)
 		exit_code = run_plain(&top);
 	else
 		exit_code = run_screen(&top);
+	top_action_end(&top.action);
 	top_link_close(&top.link);
 	top_snapshot_free(top.now);
 	top_snapshot_free(top.before);

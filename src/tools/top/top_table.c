@@ -13,6 +13,7 @@
 #define GAP 2
 #define PLAIN_TEXT 60
 #define REMEDY_LINES 7
+#define FAILURE_LINES 5
 
 typedef struct Layout
 {
@@ -139,7 +140,8 @@ mood_of(const TopView *view, int column, const TopCell *cell)
 		const char *text;
 		const char *mood;
 	}			moods[] = {
-		{"active", TOP_GOOD}, {"idle", TOP_GOOD}, {"ok", TOP_GOOD}, {"paused", TOP_WARN}, {"starting", TOP_WARN}, {"retrying", TOP_WARN}, {"skipped", TOP_WARN}, {"warning", TOP_WARN}};
+		{"active", TOP_GOOD}, {"idle", TOP_GOOD}, {"ok", TOP_GOOD}, {"paused", TOP_WARN}, {"starting", TOP_WARN}, {"retrying", TOP_WARN}, {"skipped", TOP_WARN}, {"warning", TOP_WARN},
+		{"waiting", TOP_PLAIN}, {"failing", TOP_WARN}};
 	const char *title = view->columns[column].title;
 
 	if ((strcmp(title, "DEAD") == 0 || strcmp(title, "FAIL/S") == 0) && cell->value > 0)
@@ -192,44 +194,6 @@ scroll(TopState *state, int count, int page)
 		state->first = 0;
 }
 
-/* "name: text", wrapped between words where that can be. */
-static void
-add_wrapped(TopFrame *frame, const char *name, const char *value, int *skip)
-{
-	int			room = frame->width - 16;
-	bool		first = true;
-	char *clean = strdup(value);
-	const char *text = clean;
-
-	if (clean == NULL)
-		return;
-	top_clean(value, clean, strlen(value) + 1);
-	while (first || *text != '\0')
-	{
-		char		part[TOP_LINE];
-		char	   *blank;
-		size_t		used;
-
-		top_clip(text, part, sizeof(part), room);
-		if (top_width(text) > room)
-		{
-			/* without the mark for what is cut */
-			part[strlen(part) - (top_utf8 ? 3 : 1)] = '\0';
-			blank = strrchr(part, ' ');
-			if (blank != NULL && blank > part)
-				blank[1] = '\0';
-		}
-		used = strlen(part);
-		if ((*skip)-- <= 0)
-			top_frame_add(frame, TOP_DIM "%-15.15s" TOP_PLAIN " %s", first ? name : "", part);
-		if (used == 0)
-			break;
-		text += used;
-		first = false;
-	}
-	free(clean);
-}
-
 /* A remedy is to be copied, so it stands below its row, where it is not cut. */
 static void
 add_remedy(TopFrame *frame, const TopSnapshot *now, int row)
@@ -238,7 +202,49 @@ add_remedy(TopFrame *frame, const TopSnapshot *now, int row)
 	int skip = 0;
 
 	if (remedy != NULL)
-		add_wrapped(frame, "remedy", remedy, &skip);
+		top_frame_wrap(frame, "remedy", remedy, &skip);
+}
+
+/* A handler's error may quote the message, so the views give a monitor only its place. */
+static void
+add_who_reads_error(TopFrame *frame, const TopSnapshot *now, int row, int *skip)
+{
+	const PGresult *rows = now->results[TOP_ROWS];
+	const char *role = top_field(rows, row, "run_as");
+	char		text[256];
+
+	if (role == NULL || now->server.reads_parked || top_is_true(rows, row, "is_own") || !top_is_true(rows, row, "has_error"))
+		return;
+	snprintf(text, sizeof(text), "Only role %s and readers (outbox.grant_reader) may read the error's text.", role);
+	top_frame_wrap(frame, "", text, skip);
+}
+
+/* A narrow table has no room for these, so they stand below it for the chosen row. */
+static void
+add_failure(TopFrame *frame, const TopSnapshot *now, int row)
+{
+	const PGresult *rows = now->results[TOP_ROWS];
+	const char *error = top_field(rows, row, "last_error");
+	TopText		aggregate = top_aggregate(top_field(rows, row, "aggregate_type"), top_field(rows, row, "aggregate_id"));
+	int			skip = 0;
+
+	top_frame_add(frame, "%s", "");
+	top_frame_add(frame, TOP_DIM "%-15s" TOP_PLAIN " %s", "aggregate", aggregate.text);
+	if (error != NULL)
+		top_frame_wrap(frame, "error", error, &skip);
+	add_who_reads_error(frame, now, row, &skip);
+}
+
+/* After a refresh, the same row stays chosen wherever it has moved. */
+static void
+follow(TopState *state, const TopRow *rows, int count)
+{
+	for (int i = 0; i < count; i++)
+	{
+		if (rows[i].source == state->followed)
+			state->chosen = i;
+	}
+	state->followed = -1;
 }
 
 void
@@ -248,7 +254,10 @@ top_table_make(TopFrame *frame, TopState *state, const TopSnapshot *now, const T
 	int			count;
 	TopRow	   *rows = top_rows(now, before, state->sort[state->view], state->down[state->view], &count);
 	int			page = frame->height == 0 ? count : frame->height - frame->count - 2;
+	bool		shows_failure = now->view == TOP_FAILING && state->interactive && page > FAILURE_LINES + 1;
 
+	if (shows_failure)
+		page -= FAILURE_LINES;
 	layout.columns = top_view_columns(layout.view);
 	if (now->view == TOP_HEALTH && state->interactive && page > REMEDY_LINES)
 		page -= REMEDY_LINES;
@@ -263,6 +272,7 @@ top_table_make(TopFrame *frame, TopState *state, const TopSnapshot *now, const T
 	}
 	fit(&layout, rows, count, frame->width);
 	add_head(frame, state, &layout);
+	follow(state, rows, count);
 	scroll(state, count, page > 0 ? page : 0);
 	for (int i = state->first; i < count && i < state->first + state->page; i++)
 	{
@@ -273,6 +283,8 @@ top_table_make(TopFrame *frame, TopState *state, const TopSnapshot *now, const T
 	if (count == 0)
 		top_frame_add(frame, TOP_DIM "(none)");
 	state->chosen_source = count > 0 ? rows[state->chosen].source : -1;
+	if (shows_failure && count > 0)
+		add_failure(frame, now, state->chosen_source);
 	free(rows);
 }
 
@@ -289,7 +301,7 @@ top_details_make(TopFrame *frame, TopState *state, const TopSnapshot *now)
 		top_frame_add(frame, TOP_DIM "This row no longer exists. Press Esc to go back.");
 		return;
 	}
-	for (int i = 0; i < PQnfields(rows); i++)
+	for (int i = 0; i < PQnfields(rows) - view->hidden; i++)
 	{
 		const char *text = top_value(now, TOP_ROWS, state->chosen_source, i);
 		TopText		age = top_age(fmax(top_double(now, TOP_ROWS, state->chosen_source, i), 0));
@@ -299,6 +311,10 @@ top_details_make(TopFrame *frame, TopState *state, const TopSnapshot *now)
 			if (text != NULL && view->columns[j].source == i && view->columns[j].kind == TOP_AGE)
 				text = age.text;
 		}
-		add_wrapped(frame, PQfname(rows, i), text == NULL ? "-" : text, &skip);
+		top_frame_wrap(frame, PQfname(rows, i), text == NULL ? "-" : text, &skip);
+		if (strcmp(PQfname(rows, i), "last_error") == 0)
+			add_who_reads_error(frame, now, state->chosen_source, &skip);
 	}
+	if (now->view == TOP_FAILING || now->view == TOP_DEAD)
+		top_frame_wrap(frame, "payload", state->action->payload, &skip);
 }

@@ -12,13 +12,17 @@
 
 #include "tools/top/top.h"
 
+#define BINARY_BYTES 128
+#define NAME_WIDTH 16
+
 bool		top_utf8 = false;
 
 /* Characters that would turn, hide or join what is around them. */
 static bool
 is_invisible(wchar_t c)
 {
-	return (c >= 0x200B && c <= 0x200F) || (c >= 0x2028 && c <= 0x202E) || (c >= 0x2060 && c <= 0x206F) || c == 0xFEFF;
+	return c == 0x061C || (c >= 0x200B && c <= 0x200F) || (c >= 0x2028 && c <= 0x202E) ||
+		(c >= 0x2060 && c <= 0x206F) || c == 0xFEFF || (c >= 0xE0000 && c <= 0xE007F);
 }
 
 /*
@@ -37,7 +41,7 @@ next_character(const char *text, int *width)
 		*width = *text >= ' ' && *text != 0x7f ? 1 : -1;
 		return 1;
 	}
-	len = top_utf8 ? mbrtowc(&c, text, strlen(text), &state) : (size_t) -1;
+	len = top_utf8 ? mbrtowc(&c, text, strnlen(text, 4), &state) : (size_t) -1;
 	if (len == (size_t) -1 || len == (size_t) -2)
 	{
 		/* a whole character of UTF-8, where it can't be shown */
@@ -50,7 +54,7 @@ next_character(const char *text, int *width)
 	return (int) len;
 }
 
-/* Copies what can be shown; a "?" stands for anything else, a blank for a line's end. */
+/* Copies what can be shown; a "?" stands for anything else, a blank for a line's end. out may be in. */
 void
 top_clean(const char *in, char *out, size_t size)
 {
@@ -65,13 +69,67 @@ top_clean(const char *in, char *out, size_t size)
 			break;
 		if (width >= 0)
 		{
-			memcpy(out + used, in, (size_t) len);
+			memmove(out + used, in, (size_t) len);
 			used += (size_t) len;
 		}
 		else
 			out[used++] = *in == '\n' || *in == '\t' ? ' ' : '?';
 	}
 	out[used] = '\0';
+}
+
+/* How many of these bytes are whole characters of UTF-8 other than NUL. */
+static size_t
+text_length(const unsigned char *bytes, size_t length)
+{
+	size_t		used = 0;
+
+	while (used < length && bytes[used] != '\0')
+	{
+		unsigned char first = bytes[used];
+		size_t		end = used + 1 + (first >= 0xC0) + (first >= 0xE0) + (first >= 0xF0);
+
+		if ((first >= 0x80 && first < 0xC2) || first > 0xF4 || end > length)
+			break;
+		for (size_t i = used + 1; i < end; i++)
+		{
+			if ((bytes[i] & 0xC0) != 0x80)
+				return used;
+		}
+		used = end;
+	}
+	return used;
+}
+
+/*
+ * Describes a payload of total bytes, of which the caller has the start. Text
+ * is cleaned, and anything else is shown in hex. What is cut short says so.
+ */
+void
+top_payload(const unsigned char *start, size_t length, double total, char *out, size_t size)
+{
+	char		shown[TOP_PAYLOAD_BYTES + 1] = "";
+	size_t		available = length < TOP_PAYLOAD_BYTES ? length : TOP_PAYLOAD_BYTES;
+	size_t		used = text_length(start, available);
+
+	/* The cut may have split the last character. */
+	bool		is_text = used == available || ((double) available < total && available - used < 4);
+
+	if (is_text)
+	{
+		memcpy(shown, start, used);
+		top_clean(shown, shown, sizeof(shown));
+	}
+	else
+	{
+		for (used = 0; used < available && used < BINARY_BYTES; used++)
+			sprintf(shown + 3 * used, "%02x ", start[used]);
+	}
+	if ((double) used < total)
+		snprintf(out, size, "(%scut short: the first %zu of %.0f bytes) %s", is_text ? "" : "binary, ",
+				 used, total, shown);
+	else
+		snprintf(out, size, "%s%s", is_text ? "" : "(binary) ", total == 0 ? "(empty)" : shown);
 }
 
 /* Of text that is clean but for marks. */
@@ -116,6 +174,22 @@ top_clip(const char *in, char *out, size_t size, int width)
 	if (cut && width > 0)
 		used += (size_t) sprintf(out + used, "%s", top_utf8 ? "\xE2\x80\xA6" : "~");
 	out[used] = '\0';
+}
+
+/* Names an aggregate in clean text. A message of another publisher may have none. */
+TopText
+top_aggregate(const char *type, const char *id)
+{
+	TopText		out = {"-"};
+	size_t		used;
+
+	if (type == NULL || id == NULL)
+		return out;
+	top_clean(type, out.text, sizeof(out.text) / 2);
+	used = strlen(out.text);
+	out.text[used++] = ' ';
+	top_clean(id, out.text + used, sizeof(out.text) - used);
+	return out;
 }
 
 /* 0 to 99,999 in full; at most seven characters. What is no number is larger than all that. */
@@ -234,4 +308,59 @@ top_frame_add(TopFrame *frame, const char *format, ...)
 	va_end(arguments);
 	top_clip(text, frame->lines[frame->count], TOP_LINE, frame->width);
 	frame->count++;
+}
+
+/* Copies as much of a clean text as fits, up to a blank where that can be. Returns the number of its bytes. */
+static size_t
+first_line(const char *text, char *part, size_t size, int width)
+{
+	top_clip(text, part, size, width);
+	if (top_width(text) > width)
+	{
+		char	   *blank;
+
+		/* without the mark for what is cut */
+		part[strlen(part) - (top_utf8 ? 3 : 1)] = '\0';
+		blank = strrchr(part, ' ');
+		if (blank != NULL && blank > part)
+			blank[1] = '\0';
+	}
+	return strlen(part);
+}
+
+/* Adds "name  value", with the value cleaned and wrapped. The next *skip lines are left out. */
+void
+top_frame_wrap(TopFrame *frame, const char *name, const char *value, int *skip)
+{
+	char	   *clean = strdup(value);
+	const char *text = clean;
+	size_t		used;
+
+	if (clean == NULL)
+		return;
+	top_clean(clean, clean, strlen(clean) + 1);
+	do
+	{
+		char		part[TOP_LINE];
+
+		used = first_line(text, part, sizeof(part), frame->width - NAME_WIDTH);
+		if ((*skip)-- <= 0)
+			top_frame_add(frame, TOP_DIM "%-15.15s" TOP_PLAIN " %s", text == clean ? name : "", part);
+		text += used;
+	} while (used > 0 && *text != '\0');
+	free(clean);
+}
+
+/* Adds a clean text over the whole width, wrapped. */
+void
+top_frame_paragraph(TopFrame *frame, const char *look, const char *text)
+{
+	char		part[TOP_LINE];
+	size_t		used;
+
+	while ((used = first_line(text, part, sizeof(part), frame->width)) > 0)
+	{
+		top_frame_add(frame, "%s%s", look, part);
+		text += used;
+	}
 }

@@ -8,11 +8,33 @@
 
 #include "tools/top/top.h"
 
-/* The messages that were only parked behind another one are left out. */
-#define PARKED_MESSAGES                                                                                          \
-	"(SELECT stream || '/' || durable AS subscription, event_id, aggregate_type, aggregate_id, event_type,"      \
-	" attempts, 'parked' AS state, NULL::numeric AS next_attempt_in, last_error, id FROM outbox.parked_messages" \
-	" WHERE attempts > 0 OR error_code = '38000' LIMIT 200)"
+/*
+ * Each kind of message has a limit of its own, so that none crowds out another.
+ * A message that is only parked behind another one is listed if it is the first
+ * of its aggregate, as after a discard.
+ */
+static const char failing_query[] =
+	", listed AS ("
+	"   (SELECT p.*, 'parked' AS state FROM parked p WHERE NOT p.is_behind LIMIT 200)"
+	"   UNION ALL"
+	"   (SELECT p.*, 'parked' FROM ("
+	"        SELECT DISTINCT ON (stream, durable, aggregate_type, aggregate_id) *"
+	"        FROM (SELECT * FROM parked LIMIT " TOP_SQL(TOP_MOST_COUNTED) ") p"
+	"        ORDER BY stream, durable, aggregate_type, aggregate_id, id) p"
+	"    WHERE p.is_behind LIMIT 200)"
+	"   UNION ALL"
+	"   (SELECT f.*, 'failing' FROM failing f WHERE f.error_code IS NOT NULL LIMIT 200)"
+	"   UNION ALL"
+	"   (SELECT f.*, 'waiting' FROM failing f WHERE f.error_code IS NULL LIMIT 200)"
+	" ), owners AS MATERIALIZED ("
+	"   SELECT s.stream, s.durable, s.run_as, EXISTS ("
+	"       SELECT FROM pg_roles r WHERE r.rolname = s.run_as AND pg_has_role(r.oid, 'USAGE')) AS is_own"
+	"   FROM outbox.subscriptions s"
+	" )"
+	" SELECT stream || '/' || durable AS subscription, event_id, aggregate_type, aggregate_id, event_type, attempts,"
+	"   state, extract(epoch FROM next_attempt_at - clock_timestamp()) AS next_attempt_in, last_error, id,"
+	"   stream, durable, run_as, is_own, error_code IS NOT NULL AND NOT is_behind AS has_error"
+	" FROM listed LEFT JOIN owners USING (stream, durable)";
 
 const TopView top_views[TOP_VIEWS] = {
 	[TOP_TYPES] = {
@@ -175,7 +197,7 @@ const TopView top_views[TOP_VIEWS] = {
 		.name = "subscriptions",
 		.title = "Subs",
 		/* A database that is not updated yet lacks two columns, whose names then refer to those of "absent". */
-		.query = "SELECT stream || '/' || durable AS subscription, state, extract(epoch FROM s.lag) AS lag,"
+		.query = " SELECT stream || '/' || durable AS subscription, state, extract(epoch FROM s.lag) AS lag,"
 				 " coalesce(w.counts ->> (stream || '/' || durable), s.not_stored::text) AS waiting,"
 				 " applied, failures, coalesce(p.count, 0) AS parked, last_error"
 				 " FROM (SELECT NULL::interval AS lag, NULL::bigint AS waiting) absent"
@@ -183,7 +205,8 @@ const TopView top_views[TOP_VIEWS] = {
 				 " FROM outbox.subscriptions WHERE " TOP_MANY_QUEUED " IS NULL) AS counts) w"
 				 " CROSS JOIN LATERAL (SELECT stream, durable, state, lag, applied, failures, last_error,"
 				 " CASE WHEN handler IS NOT NULL THEN pending + held END AS not_stored FROM outbox.subscriptions) s"
-				 " LEFT JOIN (SELECT stream, durable, count(*) FROM outbox.parked_messages GROUP BY 1, 2) p USING (stream, durable)",
+				 " LEFT JOIN (SELECT stream, durable, count(*) FROM parked GROUP BY 1, 2) p USING (stream, durable)",
+		.reads_messages = true,
 		.keys = 1,
 		.sort = 2,
 		.down = true,
@@ -201,12 +224,9 @@ const TopView top_views[TOP_VIEWS] = {
 	[TOP_FAILING] = {
 		.name = "failing",
 		.title = "Failing",
-		.query = PARKED_MESSAGES " UNION ALL"
-								 " (SELECT stream || '/' || durable, event_id, aggregate_type, aggregate_id, event_type, attempts,"
-								 " CASE WHEN error_code IS NULL THEN 'waiting' ELSE 'failing' END,"
-								 " extract(epoch FROM next_attempt_at - pg_catalog.clock_timestamp()), last_error, id"
-								 " FROM outbox.failing_messages LIMIT 200)",
-		.old_query = PARKED_MESSAGES,
+		.query = failing_query,
+		.reads_messages = true,
+		.hidden = 5,
 		.keys = 2,
 		.sort = 3,
 		.down = true,
@@ -249,15 +269,15 @@ same_row(const TopSnapshot *a, int row_a, const TopSnapshot *b, int row_b)
 	return true;
 }
 
-/* The row in the snapshot before; -1: none, or nothing to be compared with. */
-static int
-row_before(const TopSnapshot *now, int row, const TopSnapshot *before)
+/* Finds a row in another snapshot; -1: it is not there, or that snapshot is of another table. */
+int
+top_same_row(const TopSnapshot *now, int row, const TopSnapshot *other)
 {
-	if (before == NULL || before->view != now->view || strcmp(before->filter, now->filter) != 0 || before->at >= now->at)
+	if (other->view != now->view || strcmp(other->filter, now->filter) != 0)
 		return -1;
-	for (int i = 0; i < PQntuples(before->results[TOP_ROWS]); i++)
+	for (int i = 0; i < PQntuples(other->results[TOP_ROWS]); i++)
 	{
-		if (same_row(now, row, before, i))
+		if (same_row(now, row, other, i))
 			return i;
 	}
 	return -1;
@@ -335,7 +355,7 @@ top_rows(const TopSnapshot *now, const TopSnapshot *before, int sort, bool down,
 	}
 	for (int i = 0; i < *count; i++)
 	{
-		int			then = row_before(now, i, before);
+		int			then = before == NULL || before->at >= now->at ? -1 : top_same_row(now, i, before);
 
 		rows[i].source = i;
 		for (int j = 0; j < columns; j++)
@@ -381,4 +401,23 @@ top_double(const TopSnapshot *snapshot, TopResult result, int row, int column)
 	const char *text = top_value(snapshot, result, row, column);
 
 	return text == NULL ? 0 : strtod(text, NULL);
+}
+
+/* A value by its column's name; NULL for null, and for a row or a column that isn't there. */
+const char *
+top_field(const PGresult *result, int row, const char *name)
+{
+	int			column = PQfnumber(result, name);
+
+	if (column < 0 || row >= PQntuples(result) || PQgetisnull(result, row, column))
+		return NULL;
+	return PQgetvalue(result, row, column);
+}
+
+bool
+top_is_true(const PGresult *result, int row, const char *name)
+{
+	const char *value = top_field(result, row, name);
+
+	return value != NULL && strcmp(value, "t") == 0;
 }

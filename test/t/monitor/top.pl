@@ -305,6 +305,8 @@ my $listed = (run_top(@monitor, qw(-v failing), $db))[1];
 like($listed, qr{^OUTBOX/billing +$failing +failing +1 +\d\S+ +sale +b }m, 'a failing message is listed');
 is(scalar(() = $listed =~ m{^OUTBOX/billing +\S{36} +parked +\d +- +sale +a }mg), 1, 'so is the cause of parked ones');
 unlike($listed, qr/PAYLOAD/, "without the handler's error");
+like($listed, qr/^Dead letters .*  stream OUTBOX  Messages failing 1  parked 2\nCommit to ack/m,
+	'a pipe gets their counts without another line');
 my $snoozed = ask(q{SELECT event_id FROM outbox.receive('billing')
 	WHERE outbox.snooze_message('billing', event_id, attempt, '1 hour')});
 like((run_top(@monitor, qw(-v failing), $db))[1], qr{^OUTBOX/billing +$snoozed +waiting +0 }m, 'a snoozed one waits');
@@ -330,6 +332,42 @@ like((run_top(@monitor, qw(-v subscriptions), $db))[1],
 wait_for_query($node, $db, q{SELECT count(*) = 0 FROM pg_stat_activity WHERE usename = 'monitor'});
 cmp_ok(ask($reads) - $read_before, '<', 21_000, 'and no refresh reads all its messages');
 ask(q{SELECT outbox.unsubscribe('OUTBOX', 'billing', forget => true)});
+
+# --- a database that can hold bytes that are no UTF-8
+ask(q{CREATE DATABASE bytes TEMPLATE template0 ENCODING 'SQL_ASCII' LOCALE 'C'});
+$node->safe_psql('bytes', q{CREATE EXTENSION outbox; SET outbox.queue_testing = on;
+	SELECT outbox.subscribe_queue('OUTBOX', 'raw', subject => 'outbox.none.>');
+	SELECT outbox.put_message('raw', 'sale', E'a\xff\x9bz', 'made', '{}') FROM generate_series(1, 2);
+	SELECT outbox.give_back('raw', event_id, attempt, E'b\xc3(\xc3\xa9', '1 hour') FROM outbox.receive('raw')});
+$terminal = OutboxTerminal->start([ $top, @there, qw(-v failing bytes) ]);
+screen_is(qr/^aggregate +sale a\?z\nerror +b\?\(é$/m, 'invalid UTF-8 is shown as question marks');
+$terminal->type('D');
+screen_is(qr/Discard this message/, 'a question');
+$terminal->type('y');
+screen_is(qr/Retry the 1 message behind it/, 'and such an aggregate is found again');
+$terminal->type('nq');
+$terminal->finish;
+
+# --- a subscription with a handler in SQL
+ask(q{CREATE TABLE repaired (); CREATE TABLE handled (name text);
+	CREATE FUNCTION handle(m outbox.message) RETURNS void LANGUAGE sql
+	AS 'INSERT INTO handled SELECT m.event_type || 1 / count(*) FROM repaired';
+	SELECT outbox.subscribe('OUTBOX', 'sql', 'handle', subject => 'outbox.note.>', max_attempts => 1);
+	SELECT outbox.alter_subscription('OUTBOX', 'sql', poison_policy => 'park');
+	SELECT outbox.enqueue('note', '1', type, '{}') FROM unnest('{a, b, c}'::text[]) type});
+wait_for_query($node, $db, 'SELECT count(*) = 3 FROM outbox.parked_messages');
+ask('INSERT INTO repaired DEFAULT VALUES');
+$terminal = OutboxTerminal->start([ $top, @there, qw(-v failing), $db ]);
+screen_is(qr/^Messages parked 3$/m, "a subscription's parked messages are counted");
+$terminal->type('D');
+screen_is(qr/behind it +2 parked messages/, 'D asks');
+$terminal->type('y');
+screen_is(qr/Retry the 2 messages behind it/, 'discards');
+$terminal->type('y');
+ok(wait_for_query($node, $db, q{SELECT string_agg(name, ' ') FROM handled}, expected => 'b1 c1'), 'and retries the rest');
+$terminal->type('nq');
+$terminal->finish;
+ask(q{SELECT outbox.unsubscribe('OUTBOX', 'sql', forget => true)});
 
 # --- a sidecar has the name of its source
 foreach my $source (q{dbname=''my shop'' user=x host=} . $node->host, 'postgresql:///my%20shop?host=' . $node->host)

@@ -1,0 +1,345 @@
+# Retrying, parking, discarding and redriving from the screen of outbox-top, as each kind of role.
+
+use strict;
+use warnings;
+
+use Digest::MD5 qw(md5_hex);
+use OutboxQueue;
+use OutboxTest;
+use OutboxTop;
+use Test::More;
+
+my $nats = OutboxNats->start(max_payload => 4096);
+my $node = queue_server(nats => $nats, extra => "outbox.poison_policy = block\noutbox.max_attempts = 1\n");
+my $relay = relay_node();
+
+prepare_queue($node);
+sql('ALTER ROLE app LOGIN');
+foreach my $server (with_kit() ? ($node, $relay) : $node)
+{
+	$server->safe_psql('postgres', q{
+		CREATE ROLE operator LOGIN; SELECT outbox.grant_operator('operator');
+		CREATE ROLE monitor LOGIN; SELECT outbox.grant_monitor('monitor');
+		CREATE ROLE reader LOGIN; SELECT outbox.grant_monitor('reader'), outbox.grant_reader('reader');
+		CREATE ROLE neighbour LOGIN; SELECT outbox.grant_consumer('neighbour')});
+}
+
+sub uuid { my ($name) = @_; return join('-', unpack('A8 A4 A4 A4 A12', md5_hex($name))) }
+
+# Each stored message, with "!" if it is parked, and with "~" if it is the first of its aggregate and not due yet.
+sub states
+{
+	return sql(q{
+		SELECT string_agg(concat((m.message).aggregate_id, '/', (m.message).event_type,
+		                         CASE WHEN m.id IN (SELECT id FROM outbox.parked_messages) THEN '!'
+		                              WHEN m.due_at > now() + interval '30 min' THEN '~' END), ' ' ORDER BY m.id)
+		FROM outbox.queued_message m});
+}
+
+# A new queue with these messages, of which the first of each aggregate has failed, and comes again in an hour.
+sub failing
+{
+	my @names = @_;
+
+	new_queue(q{subject => 'outbox.order.>'});
+	put(@names);
+	give_back($_, 1, q{'the card is SECRET'}, q{'1 hour'}) foreach split(' ', receive());
+	return;
+}
+
+sub park { my ($name) = @_; return app("SELECT outbox.park_message('billing', @{[ id_of($name) ]})") }
+
+sub on_parked
+{
+	my ($function, $name) = @_;
+
+	return "SELECT outbox.$function(stream, durable, id) FROM outbox.parked_messages WHERE event_id = " . id_of($name);
+}
+
+my ($a1, $a2, $b1, $c1) = map { uuid($_) } qw(a/1 a/2 b/1 c/1);
+my $changed = words('Nothing was changed: this event has been handled, retried, parked or discarded meanwhile.');
+
+foreach my $role (qw(app operator))
+{
+	note "as $role";
+	failing(qw(a/1 a/2 a/3 b/1 b/2 c/1));
+	open_top($node, $role, qw(-v failing));
+	shows(qr/Messages failing 3  parked 0/, 'the header counts the failing messages');
+
+	choose($a1, 'failing');
+	press('P', words('Park this message?', $a1, 'order a', 'OUTBOX/billing', 'later messages', 'y yes'), 'P asks');
+	press('n', qr/^SUBSCRIPTION/m, 'n goes back');
+	is(states(), 'a/1~ a/2 a/3 b/1~ b/2 c/1~', 'and changes nothing');
+	press('Py', qr/Park this message/, 'a y that comes before the question');
+	wait_for_refresh();
+	is(states(), 'a/1~ a/2 a/3 b/1~ b/2 c/1~', 'confirms nothing');
+	press('y', words('failing 2 parked 3', "Parked event $a1."), 'y parks, and the header follows');
+	is(states(), 'a/1! a/2! a/3! b/1~ b/2 c/1~', 'with the messages behind it');
+
+	choose($a1, 'parked');
+	press('P', qr/This message is parked already/, 'it is not parked twice');
+	press('R', words('Retry this message now?', $a1, 'behind it 2 parked messages'), 'R names those behind it');
+	unlike(terminal()->screen, qr/retry all/, 'and offers no more if there is no more');
+	press('y', words("3 messages will be tried, from event $a1 on."), 'y retries');
+	is(drain(), 'a/1 a/2 a/3', 'that aggregate, in order');
+
+	choose($b1, 'failing');
+	press('D', words('Discard this message?', $b1, 'never handled'), 'D asks about a failing message');
+	press('y', words("Discarded event $b1.", 'Retry the 1 message behind it?', uuid('b/2')), 'and then about the rest');
+	press('n', qr/^SUBSCRIPTION/m, 'which can be declined');
+	is(states(), 'b/2! c/1~', 'so that it stays parked');
+	choose(uuid('b/2'), 'parked');
+	pass('and listed');
+
+	choose($c1, 'failing');
+	press('R', words($c1, 'a retry all 1 parked'), 'R asks about a failing message');
+	press('y', words("1 message will be tried, from event $c1 on."), 'and retries it');
+	is(drain(), 'a/1 a/2 a/3 c/1', 'at once, and no other');
+
+	failing(qw(a/1 a/2 a/3 b/1 b/2 c/1));
+	park($_) foreach qw(a/1 b/1 c/1);
+	choose($a1, 'parked');
+	press('D', words($a1, 'behind it 2', 'stay parked'), 'D asks about a parked message');
+	press('y', words('Retry the 2 messages behind it?', $a2), 'and offers to retry those behind it');
+	press('y', words("2 messages will be tried, from event $a2 on."), 'y does that');
+	is(drain(), 'a/2 a/3', 'without the discarded one');
+	choose($b1, 'parked');
+	press('R', words('a retry all 3 parked messages of the queue'), 'R offers to retry all');
+	press('a', words('Retry all 3 parked messages?', 'OUTBOX/billing'), 'which has a question of its own');
+	is(states(), 'b/1! b/2! c/1!', 'and waits for it');
+	press('y', words('failing 2 parked 0', '3 messages will be tried again.'), 'y retries all');
+	is(states(), 'b/1 b/2 c/1', 'so none is parked');
+}
+
+note 'a colleague acts between the question and the y';
+foreach my $case (
+	[ 'D', 'parked', on_parked('discard_parked', 'a/1'), 'a/2! b/1! c/1~' ],
+	[ 'R', 'parked', on_parked('discard_parked', 'a/1'), 'a/2! b/1! c/1~' ],
+	[ 'D', 'parked', on_parked('retry_parked', 'a/1'), 'a/1 a/2 b/1! c/1~' ],
+	[ 'D', 'failing', "SELECT outbox.park_message('billing', '$a1')", 'a/1! a/2! b/1! c/1~' ],
+	[ 'P', 'failing', q{SELECT outbox.erase_received('order', 'a')}, 'b/1! c/1~' ])
+{
+	my ($key, $state, $statement, $expected) = @$case;
+
+	failing(qw(a/1 a/2 b/1 c/1));
+	park($_) foreach 'b/1', $state eq 'parked' ? 'a/1' : ();
+	wait_for_refresh();
+	choose($a1, $state);
+	press($key, words($a1, "$state, after 1 attempt"), "$key on a $state message");
+	sql($statement);
+	wait_for_refresh();
+	shows(words($a1, 'y yes'), 'the question holds on to its event');
+	press('y', $changed, 'y says that it has changed');
+	is(states(), $expected, 'and does nothing to any message');
+}
+
+note 'locks';
+failing(qw(a/1 b/1));
+park('b/1');
+my $holder = $node->background_psql('postgres');
+$holder->query_safe('BEGIN; SELECT FROM outbox.queued_message FOR UPDATE');
+choose($a1, 'failing');
+press('D', qr/Discard this message/, 'D on a message that a handler has');
+press('y', words('Nothing was changed: a handler or another session has this message'), 'does not wait');
+choose($b1, 'parked');
+press('R', words('Retry this message', $b1), 'R on a locked, parked message');
+press('y', words('Nothing was changed:', 'lock timeout', 'Try again.'), 'gives up soon');
+$holder->query_safe('ROLLBACK; BEGIN; LOCK outbox.discarded_message');
+choose($a1, 'failing');
+press('D', words('Discard this message', $a1), 'D parks first');
+press('y', words('Nothing was changed:', 'lock timeout'), 'and if the discard then fails');
+$holder->query_safe('ROLLBACK');
+is(states(), 'a/1~ b/1!', 'the message is not left parked');
+
+note 'the cursor';
+choose($b1, 'parked');
+shows(qr/^aggregate +order b$/m, 'the cursor is on a row');
+sql(q{UPDATE outbox.queued_message SET attempts = 9 WHERE NOT parked});
+shows(qr/$a1.*$b1/s, 'another row moves above it');
+press('R', words('Retry this message', $b1), 'the cursor has stayed with its event');
+
+note 'the connection';
+sql(q{ALTER ROLE operator NOLOGIN; SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'operator'});
+shows(qr/NO DATA/, 'the connection is lost during a question');
+press('y', qr/Nothing was changed/, 'y is refused');
+sql('ALTER ROLE operator LOGIN');
+shows(qr/\A(?![^\n]*NO DATA)outbox-top/, 'and after a new connection');
+is(states(), 'a/1~ b/1!', 'it is not made up for');
+
+note 'who sees and does what';
+my $who_may = words("Only role app and readers (outbox.grant_reader) may read the error's text.");
+foreach my $role (qw(operator monitor))
+{
+	open_top($node, $role, qw(-v failing));
+	shows($who_may, "$role is told who may read the error");
+	press('enter', words('last_error', 'Only role app', 'payload Only role app and readers'), 'and the payload');
+	unlike(terminal()->raw, qr/SECRET/, 'and does not get them');
+}
+press('escape', qr/^SUBSCRIPTION/m, 'back');
+foreach my $key (qw(R P D))
+{
+	press('?', qr/^Keys/m, 'a key clears the last answer');
+	press("?$key", words('Your role may only read.', 'operators'), "a monitor's $key says who may act");
+}
+unlike(terminal()->screen, qr/R retry/, 'and it is not offered');
+is((plain_top($node, qw(app -v failing)))[0], 0, 'plain output takes no keys');
+is(states(), 'a/1~ b/1!', 'neither has changed anything');
+foreach my $role (qw(app reader))
+{
+	open_top($node, $role, qw(-v failing));
+	foreach my $row ([ $a1, 'failing' ], [ $b1, 'parked' ])
+	{
+		choose(@$row);
+		press('enter', words($row->[0], 'the card is SECRET', 'payload {}'), "$role reads a $row->[1] message");
+		press('escape', qr/^SUBSCRIPTION/m, 'back');
+	}
+	unlike(terminal()->raw, qr/Only role/, 'without being told of others');
+}
+sql(q{SET ROLE neighbour; SELECT outbox.subscribe_queue('OUTBOX', 'shipping', subject => 'outbox.parcel.>')});
+open_top($node, 'neighbour');
+shows(qr/failing 0  parked 0.*^\(none\)/ms, "a consumer starts with its failing messages, and sees no other role's");
+press("\t", qr{^OUTBOX/shipping }m, 'Tab goes to its queues');
+press('8', qr/This view needs outbox.grant_monitor/, 'another view says who may see it');
+unlike(terminal()->raw, qr/billing|events flow/, 'it is told nothing of other queues, or of the health');
+sql(q{SELECT outbox.grant_monitor('neighbour')});
+open_top($node, qw(neighbour -v failing));
+choose($b1, 'parked');
+press('D', qr/Discard this message/, "a monitor that is a consumer too gets the question for another role's queue");
+press('y', qr/Nothing was changed: .*(?:role|permission)/, "and the server's refusal");
+is(states(), 'a/1~ b/1!', 'so it has only its own rights');
+sql(q{SELECT outbox.unsubscribe('OUTBOX', 'shipping', forget => true)});
+
+if (with_kit())
+{
+	open_top($node, 'monitor');
+	shows(qr/\(source\).*^Waiting 0  Messages failing 1  parked 1.*on the sidecar.*^SUBSCRIPTION/ms, 'a source');
+	press('8', qr/^warning +messages_parked/m, 'has its health');
+	press('9', qr{^OUTBOX/billing }m, 'and its queues');
+	press('5', words('This view is on the sidecar'), 'and says where the other views are');
+	is_deeply([ map { s/,.*//sr } plain_top($node, qw(monitor -v dead)) ],
+		[ 2, '', 'outbox-top: This view is on the sidecar' ], 'also in a pipe');
+	open_top($relay, qw(monitor -v failing));
+	shows(qr/^Queues are on the source$/m, 'the sidecar does not claim that nothing fails');
+}
+
+note "users' text";
+my $hostile = q{E'\033[2J\033]0;x\007' || U&'\009B6n\202E\2066\061C' || $$'; DROP TABLE effects; --%s%n\$$};
+my $defused = q{?[2J?]0;x??6n???'; DROP TABLE effects; --%s%n\\};
+my $queue = q{$$it's;--$1$$};
+new_queue(q{subject => 'outbox.none.>'});
+app(qq{
+	SELECT outbox.subscribe_queue('OUTBOX', $queue, subject => 'outbox.odd.>', max_attempts => 1);
+	SELECT outbox.put_message($queue, 'odd', $hostile, $hostile, to_jsonb($hostile), id_of(name))
+	FROM unnest('{a/1, a/2}'::text[]) name;
+	SELECT outbox.put_message($queue, 'odd', 'large', 'e', to_jsonb(repeat(U&'\\00E9', 500000)), id_of('b/1'))});
+sql(qq{SELECT outbox.enqueue_bytes('odd', 'binary', 'e', '\\x1b5b324aff00c3'::bytea || repeat('x', 300)::bytea,
+	event_id => id_of('c/1'))});
+stored(4);
+app(qq{SELECT outbox.give_back($queue, event_id, attempt, $hostile) FROM outbox.receive($queue, 10)});
+open_top($node, qw(app -v failing));
+choose($b1, 'parked');
+press('enter', words('payload (cut short: the first 1999 of 1000002 bytes)', "\"\x{e9}\x{e9}"), 'a large payload');
+press('escape', qr/^SUBSCRIPTION/m, 'back');
+choose($c1, 'parked');
+press('enter', words('(binary, cut short: the first 128 of 307 bytes) 1b 5b 32 4a ff 00 c3 78'), 'a binary payload');
+press('escape', qr/^SUBSCRIPTION/m, 'back');
+choose($a1, 'parked');
+press('enter', words("aggregate_id $defused", "last_error $defused", 'payload', '?6n???'), 'hostile text is shown');
+press('D', words($a1, "odd $defused", q{OUTBOX/it's;--$1}), 'also in a question, from the details');
+press('y', words('Retry the 1 message behind it?', $a2), 'it is found as a parameter');
+press('y', qr/1 message will be tried/, 'and acted on');
+is(sql('SELECT count(*) FROM outbox.parked_messages') . effects(), 2, 'and on nothing else');
+my $controls = qr/\e\]|\a|\xc2[\x80-\x9f]|\xe2\x80\xae|\xe2\x81\xa6|\xd8\x9c|\xff/;
+unlike(terminal()->raw, $controls, 'none of it has reached the terminal');
+unlike((plain_top($node, qw(app -v failing)))[1], qr/$controls|\e|xxx/, 'or a pipe, which gets no payload');
+sql("SELECT outbox.unsubscribe('OUTBOX', $queue, forget => true)");
+
+note 'snoozed messages, and a large backlog';
+failing('a/1');
+app(q{SELECT outbox.put_message('billing', 'order', i::text, 'e', '{}') FROM generate_series(1, 250) i;
+	SELECT outbox.snooze_message('billing', event_id, attempt, '1 hour') FROM outbox.receive('billing', 250)});
+sql('ALTER TABLE outbox.queued_message SET (autovacuum_enabled = off)');
+flood($node, 21_000);
+close_top();
+wait_for_query($node, 'postgres', q{SELECT pg_stat_get_live_tuples('outbox.queued_message'::regclass) > 21000});
+my $reads = q{SELECT sum(pg_stat_get_tuples_returned(oid)) FROM pg_class WHERE relname ^@ 'queued_message'};
+foreach my $role (qw(app monitor))
+{
+	my $before = sql($reads);
+	my $listed = (plain_top($node, $role, qw(-v failing)))[1];
+
+	like($listed, qr/Messages failing 1  parked 0.*$a1 +failing /s, "for $role, snoozed messages hide no failing one");
+	is(scalar(() = $listed =~ / waiting +0 /g), 200, 'and are listed as waiting');
+	plain_top($node, $role, qw(-v subscriptions));
+	wait_for_query($node, 'postgres', "SELECT count(*) = 0 FROM pg_stat_activity WHERE usename = '$role'");
+	cmp_ok(sql($reads) - $before, '<', 21_000, 'no refresh reads the backlog');
+}
+
+note 'dead letters';
+sub on_relay { my ($query) = @_; return $relay->safe_psql('postgres', $query) }
+
+# Lets the relay work until this aggregate has the only dead letter.
+sub until_dead
+{
+	my ($name) = @_;
+
+	on_relay('SELECT outbox.resume()');
+	wait_for_query($relay, 'postgres', 'SELECT aggregate_id FROM outbox.dead_letters', expected => $name);
+	on_relay('SELECT outbox.pause()');
+	wait_for_query($relay, 'postgres',
+		q{SELECT bool_and(state = 'paused') FROM outbox.status() WHERE database = current_database()});
+	return;
+}
+
+sub dead_letter
+{
+	my ($name) = @_;
+
+	sql("SELECT outbox.enqueue_text('big', '$name', 'e', repeat('SECRET', 1000), event_id => id_of('$name'))");
+	until_dead($name);
+	return uuid($name);
+}
+
+my $dead = dead_letter('first');
+my $discards = q{SELECT (SELECT count(*) FROM outbox.request WHERE kind = 'x') + count(*) FROM outbox.discarded_events};
+open_top($relay, qw(monitor -v dead));
+press('R', words('Your role may only read.', 'An operator'), 'a monitor is told who may redrive');
+press('enter', words('payload Only readers'), 'and who may read the payload');
+open_top($relay, qw(reader -v dead));
+press("\rjjj", words('payload (cut short: the first 2000 of 6000 bytes)', 'SECRET'), 'a reader gets it');
+open_top($relay, qw(operator -v dead));
+press('D', words('Discard this dead letter?', $dead, 'big first', 'go on without it'), 'D asks');
+press('y', words("Discarded event $dead."), 'and discards');
+ok(wait_for_query($relay, 'postgres',
+	q{SELECT concat_ws(' ', event_id, discarded_by, discard_reason) FROM outbox.discarded_events},
+	expected => "$dead operator discarded in outbox-top"), 'which is recorded');
+
+$dead = dead_letter('second');
+shows(qr/ big +second /, 'another dead letter');
+press('R', words('Redrive this dead letter?', $dead, 'follow in order'), 'R asks');
+press('y', words("Redrove event $dead: 1 event will be sent again."), 'and redrives');
+is(on_relay("SELECT publish_state FROM outbox.events WHERE event_id = '$dead'"), 'pending', 'so it is pending');
+until_dead('second');
+wait_for_refresh();
+shows(qr/ big +second /, 'it has failed again');
+press('D', words('Discard this dead letter?', $dead), 'D asks');
+
+# The colleague commits as soon as the screen's call waits for it.
+my $colleague = $relay->background_psql('postgres');
+$colleague->query_safe('BEGIN; SELECT outbox.redrive()');
+$colleague->query_until(qr/waiting/, q{\echo waiting
+	DO $$ BEGIN
+		WHILE NOT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid)))
+		LOOP
+			PERFORM pg_sleep(0.01);
+		END LOOP;
+	END $$; COMMIT;
+});
+press('y', qr/Nothing was changed/, 'while a colleague redrives it');
+$colleague->quit;
+is(on_relay($discards), 1, 'so the event, which is pending again, is not given up');
+
+close_top();
+$holder->quit;
+check_no_crash($node);
+done_testing();
