@@ -34,9 +34,11 @@ enum
 
 /* A refresh counts no further than this. */
 #define TOP_MOST_COUNTED 10000
+#define TOP_MOST_COUNTED_SQL TOP_SQL(TOP_MOST_COUNTED)
 
 /* The details show this many bytes of a payload. */
 #define TOP_PAYLOAD_BYTES 2000
+#define TOP_PAYLOAD_BYTES_SQL TOP_SQL(TOP_PAYLOAD_BYTES)
 
 /*
  * SQL for the estimated number of messages in all queues; null if there are

@@ -97,7 +97,8 @@ top_action_show_payload(TopAction *action, const TopSnapshot *now, int row)
 		begin(action, VERB_SHOW_PAYLOAD, now, row);
 	}
 	else if (role != NULL)
-		snprintf(action->payload, sizeof(action->payload), "Only role %s and readers (outbox.grant_reader) may read it.", role);
+		snprintf(action->payload, sizeof(action->payload),
+				 "Only role %s and readers (outbox.grant_reader) may read it.", role);
 	else
 		strcpy(action->payload, "Only readers (outbox.grant_reader) may read it.");
 }

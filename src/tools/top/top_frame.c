@@ -66,7 +66,8 @@ add_title(TopFrame *frame, const TopState *state, const TopSnapshot *now)
 		put(&parts, TOP_BAD "NO DATA");
 	else if (state->paused)
 		put(&parts, TOP_WARN "PAUSED");
-	put(&parts, TOP_BOLD "%s%s%s", database, source == NULL ? "" : " (sidecar)", now->server.is_source ? " (source)" : "");
+	put(&parts, TOP_BOLD "%s%s%s", database, source == NULL ? "" : " (sidecar)",
+		now->server.is_source ? " (source)" : "");
 	put(&parts, "%s", top_value(now, TOP_SUMMARY, 0, SUMMARY_TIME));
 	if (state->interactive)
 		put(&parts, "every %gs", (double) state->interval_ms / 1000);
@@ -161,7 +162,8 @@ add_source(TopFrame *frame, const TopSnapshot *now)
 static void
 put_count(Parts *parts, const char *name, const char *look, double count)
 {
-	put(parts, "%s %s%s%s", name, count > 0 ? look : TOP_BOLD, top_number(count).text, count >= TOP_MOST_COUNTED ? "+" : "");
+	put(parts, "%s %s%s%s", name, count > 0 ? look : TOP_BOLD, top_number(count).text,
+		count >= TOP_MOST_COUNTED ? "+" : "");
 }
 
 /* The failing and parked messages. A sidecar only fills the queues of its source, so it cannot count theirs. */
@@ -311,8 +313,8 @@ add_tabs(TopFrame *frame, const TopState *state, const TopServer *server)
 		size_t		used = strlen(line);
 		const char *look = top_server_lacks(server, (TopViewId) i) == NULL ? "" : TOP_DIM;
 
-		snprintf(line + used, sizeof(line) - used, "%s%s%d%s%.*s" TOP_PLAIN, i == 0 ? "" : " ", chosen ? TOP_CHOSEN : look,
-				 (i + 1) % 10, narrow ? "" : " ", is_cut ? 4 : 16, top_views[i].title);
+		snprintf(line + used, sizeof(line) - used, "%s%s%d%s%.*s" TOP_PLAIN, i == 0 ? "" : " ",
+				 chosen ? TOP_CHOSEN : look, (i + 1) % 10, narrow ? "" : " ", is_cut ? 4 : 16, top_views[i].title);
 	}
 	top_frame_add(frame, "%s", line);
 }

@@ -29,20 +29,23 @@ const char top_setup_query[] =
 	" " COUNTED_UNHANDLED ")"
 #define HEALTH "SELECT verdict, reason, detail, remedy FROM outbox.health();"
 #define NOTHING "SELECT WHERE false;"
+#define RELAY_FIGURES \
+	"SELECT sum(backlog), extract(epoch FROM max(oldest_pending_age)), sum(in_flight)," \
+	" count(*) FILTER (WHERE pid IS NOT NULL OR state = 'idle'), count(*) FILTER (WHERE state IN ('active', 'idle'))," \
+	" min(server), min(stream) FROM outbox.status() WHERE database = current_database()"
+#define SCHEDULED "(SELECT sum((to_jsonb(r) ->> 'scheduled')::bigint) FROM outbox.stat_relays r)"
+#define LATENCY "SELECT stage, samples, p50_ms / 1000, p95_ms / 1000, p99_ms / 1000, max_ms / 1000 FROM outbox.latency;"
+#define FLOW \
+	"SELECT extract(epoch FROM minute)::bigint / 60, enqueued, published, failed FROM outbox.throughput" \
+	" ORDER BY minute DESC LIMIT 121;"
 
 /* Each of these three yields the results from TOP_SUMMARY to TOP_FLOW. */
 static const char extension_figures[] =
-	CLOCK ", " UNHANDLED ", s.*, t.dead_letters, t.blocked_aggregates, t.retried,"
-		  " (SELECT sum((to_jsonb(r) ->> 'scheduled')::bigint) FROM outbox.stat_relays r)"
-		  " FROM (SELECT sum(backlog), extract(epoch FROM max(oldest_pending_age)), sum(in_flight),"
-		  "   count(*) FILTER (WHERE pid IS NOT NULL OR state = 'idle'), count(*) FILTER (WHERE state IN ('active', 'idle')),"
-		  "   min(server), min(stream) FROM outbox.status() WHERE database = current_database()) s, outbox.trouble() t;" HEALTH
-		  "SELECT stage, samples, p50_ms / 1000, p95_ms / 1000, p99_ms / 1000, max_ms / 1000 FROM outbox.latency;"
-		  "SELECT extract(epoch FROM minute)::bigint / 60, enqueued, published, failed FROM outbox.throughput"
-		  " ORDER BY minute DESC LIMIT 121;";
+	CLOCK ", " UNHANDLED ", s.*, t.dead_letters, t.blocked_aggregates, t.retried, " SCHEDULED
+		  " FROM (" RELAY_FIGURES ") s, outbox.trouble() t;" HEALTH LATENCY FLOW;
 
 static const char source_figures[] =
-	CLOCK ", " UNHANDLED ", w.events FROM outbox.source_waiting(" TOP_SQL(TOP_MOST_COUNTED) ") w;" HEALTH NOTHING NOTHING;
+	CLOCK ", " UNHANDLED ", w.events FROM outbox.source_waiting(" TOP_MOST_COUNTED_SQL ") w;" HEALTH NOTHING NOTHING;
 
 /* The estimate of a large backlog would include the queues of other roles. */
 static const char consumer_figures[] =
@@ -55,8 +58,8 @@ static const char bridge_query[] =
 static const char counts_query[] =
 	" SELECT bool_or(s.handler IS NULL) AS has_queues, bool_or(s.handler IS NOT NULL) AS has_handlers,"
 	"   (SELECT count(*) FROM (SELECT FROM failing WHERE error_code IS NOT NULL"
-	"                          LIMIT " TOP_SQL(TOP_MOST_COUNTED) ") f) AS failing,"
-	"   (SELECT count(*) FROM (SELECT FROM parked LIMIT " TOP_SQL(TOP_MOST_COUNTED) ") p) AS parked"
+	"                          LIMIT " TOP_MOST_COUNTED_SQL ") f) AS failing,"
+	"   (SELECT count(*) FROM (SELECT FROM parked LIMIT " TOP_MOST_COUNTED_SQL ") p) AS parked"
 	" FROM outbox.subscriptions s;";
 
 static bool

@@ -152,7 +152,8 @@ add_event(TopFrame *frame, const TopAction *action)
 
 	if (action->verb != VERB_RETRY_ALL)
 	{
-		top_frame_add(frame, TOP_DIM "event      " TOP_PLAIN "%s  %s", cleaned(event[EVENT_ID]).text, cleaned(event[EVENT_TYPE]).text);
+		top_frame_add(frame, TOP_DIM "event      " TOP_PLAIN "%s  %s", cleaned(event[EVENT_ID]).text,
+					  cleaned(event[EVENT_TYPE]).text);
 		top_frame_add(frame, TOP_DIM "aggregate  " TOP_PLAIN "%s",
 					  top_aggregate(event[EVENT_AGGREGATE_TYPE], event[EVENT_AGGREGATE_ID]).text);
 	}
@@ -229,8 +230,8 @@ top_answer_make(TopAction *action, const TopCall *call)
 	if (call->is_committed)
 		say_success(action, strtol(PQgetvalue(call->result, 0, 0), NULL, 10));
 	else if (call->is_in_doubt)
-		snprintf(action->answer, sizeof(action->answer), "It is not known whether this took effect, so check the list: %s",
-				 call->error);
+		snprintf(action->answer, sizeof(action->answer),
+				 "It is not known whether this took effect, so check the list: %s", call->error);
 	else
 		snprintf(action->answer, sizeof(action->answer), "Nothing was changed: %s",
 				 call->error[0] != '\0' ? call->error : reason_for_nothing(action, call));

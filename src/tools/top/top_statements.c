@@ -40,7 +40,8 @@ static const char look_behind[] =
 
 /* The functions act only on parked messages, so a failing one is parked first. */
 #define AFTER_PARKING(call) \
-	" SELECT CASE WHEN outbox.park_message(durable, event_id) THEN " call " END FROM failing WHERE " THIS_MESSAGE " LIMIT 1"
+	" SELECT CASE WHEN outbox.park_message(durable, event_id) THEN " call " END" \
+	" FROM failing WHERE " THIS_MESSAGE " LIMIT 1"
 
 #define RETRY "outbox.retry_parked(stream, durable, id)"
 #define DISCARD "outbox.discard_parked(stream, durable, id)"
@@ -63,16 +64,18 @@ static const char redrive[] = "SELECT outbox.redrive(event_id => d.event_id)" TH
 
 /* With nothing but its id, discard() would also give up an event that somebody has just redriven. */
 static const char discard_dead_letter[] =
-	"SELECT outbox.discard('discarded in outbox-top', event_id => d.event_id, error_code => d.error_code)" THIS_DEAD_LETTER;
+	"SELECT outbox.discard('discarded in outbox-top', event_id => d.event_id,"
+	" error_code => d.error_code)" THIS_DEAD_LETTER;
 
 /* ------------------------------------------------------------------ payloads */
 
 #define PAYLOAD_START \
-	" SELECT octet_length(data) AS total, encode(substring(data FOR " TOP_SQL(TOP_PAYLOAD_BYTES) "), 'hex') AS start"
+	" SELECT octet_length(data) AS total, encode(substring(data FOR " TOP_PAYLOAD_BYTES_SQL "), 'hex') AS start"
 #define PAYLOAD_IN(view) PAYLOAD_START " FROM outbox." view " WHERE " THIS_MESSAGE " LIMIT 1"
 
 static const char payload_of_event[] =
-	PAYLOAD_START " FROM (SELECT coalesce(payload_bytes, convert_to(coalesce(payload::text, payload_text), 'UTF8')) AS data"
+	PAYLOAD_START " FROM (SELECT coalesce(payload_bytes,"
+				  " convert_to(coalesce(payload::text, payload_text), 'UTF8')) AS data"
 				  " FROM outbox.events WHERE position = (SELECT outbox.position_of($1::uuid)) OFFSET 0) e";
 
 /* The query for the payload of a row of the views failing and dead; NULL: the role may not read it. */

@@ -140,8 +140,17 @@ mood_of(const TopView *view, int column, const TopCell *cell)
 		const char *text;
 		const char *mood;
 	}			moods[] = {
-		{"active", TOP_GOOD}, {"idle", TOP_GOOD}, {"ok", TOP_GOOD}, {"paused", TOP_WARN}, {"starting", TOP_WARN}, {"retrying", TOP_WARN}, {"skipped", TOP_WARN}, {"warning", TOP_WARN},
-		{"waiting", TOP_PLAIN}, {"failing", TOP_WARN}};
+		{"active", TOP_GOOD},
+		{"idle", TOP_GOOD},
+		{"ok", TOP_GOOD},
+		{"paused", TOP_WARN},
+		{"starting", TOP_WARN},
+		{"retrying", TOP_WARN},
+		{"skipped", TOP_WARN},
+		{"warning", TOP_WARN},
+		{"waiting", TOP_PLAIN},
+		{"failing", TOP_WARN},
+	};
 	const char *title = view->columns[column].title;
 
 	if ((strcmp(title, "DEAD") == 0 || strcmp(title, "FAIL/S") == 0) && cell->value > 0)
@@ -211,9 +220,10 @@ add_who_reads_error(TopFrame *frame, const TopSnapshot *now, int row, int *skip)
 {
 	const PGresult *rows = now->results[TOP_ROWS];
 	const char *role = top_field(rows, row, "run_as");
+	bool		may_read = now->server.reads_parked || top_is_true(rows, row, "is_own");
 	char		text[256];
 
-	if (role == NULL || now->server.reads_parked || top_is_true(rows, row, "is_own") || !top_is_true(rows, row, "has_error"))
+	if (role == NULL || may_read || !top_is_true(rows, row, "has_error"))
 		return;
 	snprintf(text, sizeof(text), "Only role %s and readers (outbox.grant_reader) may read the error's text.", role);
 	top_frame_wrap(frame, "", text, skip);

@@ -19,7 +19,7 @@ static const char failing_query[] =
 	"   UNION ALL"
 	"   (SELECT p.*, 'parked' FROM ("
 	"        SELECT DISTINCT ON (stream, durable, aggregate_type, aggregate_id) *"
-	"        FROM (SELECT * FROM parked LIMIT " TOP_SQL(TOP_MOST_COUNTED) ") p"
+	"        FROM (SELECT * FROM parked LIMIT " TOP_MOST_COUNTED_SQL ") p"
 	"        ORDER BY stream, durable, aggregate_type, aggregate_id, id) p"
 	"    WHERE p.is_behind LIMIT 200)"
 	"   UNION ALL"
