@@ -17,6 +17,7 @@ my $nats = OutboxNats->start;
 my $settings = "outbox.max_payload = 2000\noutbox.max_attempts = 1\nlog_statement = none\n";
 my $node = new_cluster('sidecar', nats => $nats, extra => $settings);
 my $source = new_cluster('source', nats => $nats, extra => $settings);
+my $BACKLOG = 2500;
 my $events = 0;
 
 add_source($source);
@@ -50,7 +51,8 @@ sub repeat { return change("event_id = md5('$_[0]')::uuid, aggregate_id = '$_[0]
 my %STATEMENTS = (
 	rolled_back => sub { 'SAVEPOINT s;' . enqueue('rolled_back') . 'ROLLBACK TO s;' },
 	emptied => sub { enqueue('emptied') . change(q{payload_kind = 'e'}) },
-	known => sub { enqueue('plain') . repeat(1 + int(rand(2500))) },
+	published_before => sub { enqueue('plain') . repeat(1 + int(rand($BACKLOG))) },
+	waiting_before => sub { enqueue('plain') . repeat($BACKLOG + 1) },
 	twice => sub { enqueue('plain') . enqueue('plain') . repeat($events - 1) },
 	refused_twice => sub { enqueue('refused_twice') . enqueue('refused_twice') . repeat($events - 1) },
 	reused => sub { enqueue('plain') . enqueue('reused') . repeat($events - 1) });
@@ -89,7 +91,8 @@ sub sidecar_keeps
 {
 	my ($name, @kinds) = @_;
 	my $list = q{coalesce(string_agg(n || ':' || aggregate_id, ' ' ORDER BY n), '')};
-	my $expected = owner("SELECT $list FROM outbox.source_event WHERE event_type = ANY ('{" . join(',', @kinds) . "}')");
+	my $expected =
+	  owner("SELECT $list FROM outbox.source_event WHERE event_type = ANY (string_to_array('@kinds', ' '))");
 	local $Test::Builder::Level = $Test::Builder::Level + 1;
 
 	return ok(wait_for_query($node, 'postgres',
@@ -106,14 +109,16 @@ on(q{
 		SELECT outbox.note_reported(outcomes) $$});
 bridge_to($node, 'postgres', $source);
 wait_bridge($node, 'postgres', q{state = 'active' AND saved});
-on(q{SELECT outbox.route('tiny', 'TINY', stream_config => '{"max_msg_size": 10}'), outbox.pause(aggregate_type => 'held'),
-	outbox.pause()});
+on(q{SELECT outbox.route('tiny', 'TINY', stream_config => '{"max_msg_size": 10}'),
+	outbox.pause(aggregate_type => 'held'), outbox.pause()});
 
 # A backlog
-owner('BEGIN;' . join('', map { enqueue('plain') } 1 .. 2500) . 'COMMIT');
+owner('BEGIN;' . join('', map { enqueue('plain') } 1 .. $BACKLOG) . 'COMMIT');
 wait_read();
-is(on(q{SELECT string_agg(count::text, ' ' ORDER BY n) FROM outbox.bridge_event}), '1000 1000 500', 'a page is one run');
-# A worker reports its statistics when it ends.
+is(on(q{SELECT string_agg(count::text, ' ' ORDER BY n) FROM outbox.bridge_event}),
+	'1000 1000 500', 'a page is one run');
+# After the restart, events go into the log's next table, and the worker has reported its statistics.
+on('INSERT INTO outbox.ring VALUES (0, 1, now(), now()), (1, 2, now(), NULL); SELECT outbox.arm()');
 $node->restart;
 cmp_ok(on(q{SELECT sum(idx_scan) FROM pg_stat_user_indexes WHERE indexrelname ~ '^log_._id$'}), '<', 2000,
 	'its ids take fewer searches than there are events');
@@ -129,13 +134,14 @@ my @waiting = qw(scheduled held);
 owner('ALTER TABLE outbox.source_event DROP CONSTRAINT source_event_event_id_key,
 	ADD CONSTRAINT source_event_event_id_key UNIQUE (event_id, n)');
 on('SELECT outbox.pause()');
-write_page(@splitting, $_) foreach qw(plain known twice reused refused_twice);
+write_page(@splitting, $_) foreach qw(plain published_before waiting_before twice reused refused_twice);
+is(on('SELECT count(DISTINCT tableoid) FROM outbox.log'), 2, 'the ids that came again are in two tables');
 on(q{SELECT outbox.discard('unwanted', event_id) FROM outbox.events WHERE event_type = 'discarded'});
 on("SELECT outbox.erase('order', '$_')")
   foreach split(/\n/, on(q{SELECT aggregate_id FROM outbox.events WHERE event_type = 'erased'}));
 ok(wait_for_query($source, 'shop', q{
 		SELECT string_agg(DISTINCT event_type, ' '), count(*) FROM outbox.events WHERE publish_state = 'failed'},
-		expected => 'discarded emptied erased|30'),
+		expected => 'discarded emptied erased|36'),
 	'a discard and an erasure take only their events out of a waiting run');
 on('SELECT outbox.resume()');
 source_has('the source learns the fate of each event', %failed, map { $_ => 'pending' } @waiting);
@@ -191,7 +197,7 @@ end_lease($source);
 $node->start;
 sidecar_keeps('the first one gets back what is still unfinished', qw(reused dead scheduled));
 is(on(q{SELECT count(*) FROM outbox.events WHERE event_type = 'held'}), 0, 'it has dropped each event of those runs');
-is(on(q{SELECT count(*) FROM outbox.dead_letters}), 11, 'and has the dead letters again');
+is(on(q{SELECT count(*) FROM outbox.dead_letters}), 13, 'and has the dead letters again');
 
 # The size of a report
 my $report = q{SELECT is_whole, (SELECT sum((o->'count')::integer) || '|' || sum(jsonb_array_length(o->'runs'))

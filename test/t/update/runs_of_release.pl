@@ -50,8 +50,10 @@ sub begin_with_release
 	$node->safe_psql($db, sprintf(q{CREATE EXTENSION outbox; SELECT outbox.pause(aggregate_type => 'held'),
 		outbox.bridge('%s')}, source_conninfo($source, 'sidecar', $db)));
 	write_events($db, qw(sent held held dead held discarded held sent));
-	wait_for_query($node, $db, $STATES, expected => 'dead failed 1, discarded pending 1, held pending 4, sent published 2');
-	$node->safe_psql($db, q{SELECT outbox.discard('unwanted', event_id) FROM outbox.events WHERE event_type = 'discarded'});
+	wait_for_query($node, $db, $STATES,
+		expected => 'dead failed 1, discarded pending 1, held pending 4, sent published 2');
+	$node->safe_psql($db,
+		q{SELECT outbox.discard('unwanted', event_id) FROM outbox.events WHERE event_type = 'discarded'});
 	wait_for_query($node, $db, 'SELECT count(*) = 1 FROM outbox.discarded_events');
 	wait_for_query($node, $db, 'SELECT saved FROM outbox.bridge_status') if $release ne '1.2.0';
 	return;
@@ -99,8 +101,8 @@ foreach my $db (@ways)
 	ok(wait_for_query($source, $db, $on_source, expected => 0), "$db: they are finished");
 }
 
-my @expected = map { split(/\n/, owner($_, q{SELECT event_id FROM outbox.source_event WHERE event_type <> 'discarded'})) }
-  @ways;
+my $wanted = q{SELECT event_id FROM outbox.source_event WHERE event_type <> 'discarded'};
+my @expected = map { split(/\n/, owner($_, $wanted)) } @ways;
 
 is_deeply([ sort map { $_->{msg_id} } $nats->dump('OUTBOX') ], [ sort @expected ],
 	'the stream has each event but the discarded ones');
