@@ -5,6 +5,7 @@ use strict;
 use warnings;
 
 use OutboxBridge qw(end_lease);
+use OutboxCheapRead;
 use OutboxExamples qw(find_pooler start_pooler);
 use OutboxKeys qw(certificate secret_file);
 use OutboxProxy;
@@ -34,6 +35,7 @@ $source->safe_psql('postgres', "ALTER ROLE sidecar PASSWORD '$password'");
 unlink($source->data_dir . '/pg_hba.conf');
 $source->append_conf('pg_hba.conf', "local all,replication all trust\nhostssl shop sidecar 127.0.0.1/32 scram-sha-256");
 $source->restart;
+note_cheap_pages($source);
 
 # ------------------------------------------------------------------ TLS
 
@@ -52,6 +54,7 @@ reports($sidecar, 'source_unreachable', 'without a trusted certificate');
 is($sidecar->safe_psql('postgres', 'SELECT count(*) FROM outbox.events'), 0, 'nothing was fetched');
 
 point_bridge($sidecar, $verified);
+reads_cheaply($source, 'over TLS', \&write_round);
 all_arrive($sidecar, 'over TLS');
 is_healthy($sidecar, 'over TLS');
 
@@ -87,9 +90,11 @@ SKIP:
 
 	point_bridge($sidecar, $pooled);
 	ok(wait_for_query($source, 'postgres', "SELECT count(*) = 0 $sessions"), 'the direct connection is closed');
+	my $offset = -s $source->logfile;
+
 	foreach my $round (1 .. 3)
 	{
-		write_round($source);
+		reads_cheaply($source, "through PgBouncer, round $round", \&write_round);
 		all_arrive($sidecar, "through PgBouncer, round $round");
 		# The pool has one session. Another client gets it between two reads, and takes all of its state away.
 		my ($settings) = run_command([ 'psql', '-XqAt', '-d', $pooled, '-c', q{SELECT 'set: ' || count(*) FROM pg_settings
@@ -97,6 +102,7 @@ SKIP:
 		is($settings, 'set: 0', "the pool's next client inherits no setting");
 	}
 	is_healthy($sidecar, 'through PgBouncer');
+	unlike(slurp_file($source->logfile, $offset), qr/ERROR:/, 'no call relies on a prepared statement');
 }
 
 # ------------------------------------------------------------------ a frozen source
@@ -125,8 +131,8 @@ await_connection(sub { point_bridge($sidecar, $verified) });
 write_round($source);
 all_arrive($sidecar, 'before the silence');
 
-$network->mode('swallow');
-wait_until(60, sub { $network->swallowed }) or die 'the bridge asks nothing';
+during_cheap_read($source, 'the silence begins', sub { $network->mode('swallow') }, \&write_round);
+wait_until(60, sub { $network->swallowed }) or die 'the source answers nothing';
 write_round($source);
 shuts_down('while it waits for an answer');
 await_connection(sub { $sidecar->start });

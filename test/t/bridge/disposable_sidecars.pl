@@ -7,6 +7,7 @@ use warnings;
 
 use Digest::MD5 qw(md5);
 use List::Util qw(first);
+use OutboxCheapRead;
 use OutboxClock;
 use OutboxContainer;
 use OutboxPromises;
@@ -560,6 +561,7 @@ sub set_up
 	bring_up(new_container()) if $plan{starts_early};
 	expect_advice('outbox-source.sql');
 	run_kit($source);
+	note_cheap_pages($source);
 	expect_advice('grant_bridge');
 	source_sql($source, 'owner', q{SELECT outbox.grant_producer('app'), outbox.grant_bridge('sidecar')});
 	return @well || bring_up(new_container());
@@ -630,6 +632,7 @@ eval { set_up(); play_round() foreach 1 .. $rounds; finish(); lose_stream(); 1 }
 is_deeply(\%broken, {}, 'both promises hold')
   or diag(join("\n", "SIDECAR_SEED=$seed SIDECAR_ROUNDS=$rounds", @history));
 cmp_ok(scalar(grep { $_->{applied} } $oracle->events), '>', 10 * $rounds, 'the consumer has applied events');
+cmp_ok(scalar(cheap_pages($source)), '>', $rounds, 'the cheap read has served pages');
 check_no_crash($source);
 
 done_testing();

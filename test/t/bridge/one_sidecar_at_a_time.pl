@@ -4,6 +4,7 @@ use strict;
 use warnings;
 
 use OutboxBridge;
+use OutboxCheapRead;
 use OutboxClock;
 use OutboxHealth;
 use OutboxProxy;
@@ -31,6 +32,7 @@ sub put_of
 	return source_sql($source, 'app', "SELECT outbox.enqueue_text('$_[0]', '1', '$_[0]', repeat('x', $_[1]))");
 }
 
+note_cheap_pages($source);
 bridge_to($first, 'postgres', $source);
 on($first, q{SELECT outbox.route('invoice', 'BILLING'), outbox.pause('paused')});
 put($source, 1, 'a');
@@ -51,6 +53,7 @@ is(logged($second, 'postgres'), '', 'a spare reads nothing');
 
 # A clean stop, while an acknowledgement is on its way
 $way->mode('delay', delay_ms => 100);
+reads_cheaply($source, 'before a clean stop');
 put($source, 1, 'flying');
 wait_for_query($first, 'postgres', 'SELECT in_flight + published = 2 FROM outbox.status()') or die 'not sent';
 my $own = source_sql($source, 'owner', 'SELECT sidecar FROM outbox.source_receipt ORDER BY id DESC LIMIT 1');
@@ -74,10 +77,12 @@ wait_finished($source) or die 'not finished';
 $first->start;
 ok(wait_logged($first, 'postgres', 'a cancelled flying'), 'a former sidecar drops its unfinished events');
 is(on($first, 'SELECT count(*) FROM outbox.pauses'), 0, 'and its outdated pause');
+reads_cheaply($source, 'the successor');
 $second->stop;
 has_state($first, 'active') or die 'no takeover';
 
 # The lease ends by itself, because the bridge's worker stands still.
+reads_cheaply($source, 'before the lease runs out');
 put($source, 3, 'due', q{, not_before => now() + interval '1 h'});
 wait_logged($first, 'postgres', 'a cancelled flying due') or die 'not read';
 source_sql($source, 'owner', q{BEGIN; LOCK outbox.source_version; PREPARE TRANSACTION 'still'});
@@ -102,7 +107,7 @@ source_sql(
 	CREATE FUNCTION forget() RETURNS trigger LANGUAGE plpgsql
 	AS $$ BEGIN NEW.reserved := CASE WHEN NEW.claim = 1 THEN 1 ELSE NEW.reserved END; RETURN NEW; END $$;
 	CREATE TRIGGER forget BEFORE INSERT ON outbox.source_receipt FOR EACH ROW EXECUTE FUNCTION forget()});
-$way->mode('cut');
+during_cheap_read($source, 'NATS is lost', sub { $way->mode('cut') });
 put($source, 1, 'b');
 ok(wait_finished($source) && has_state($first, 'waiting'), 'a sidecar without NATS yields');
 is(stream(), 'a flying large paused due high b', 'the stream has each event once');

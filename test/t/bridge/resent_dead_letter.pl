@@ -4,6 +4,7 @@ use strict;
 use warnings;
 
 use OutboxBridge;
+use OutboxCheapRead;
 use OutboxSource;
 use OutboxTest;
 use Test::More;
@@ -59,6 +60,22 @@ on('SELECT outbox.resume()');
 wait_finished($source) or die 'not published';
 is(stream(), 'e1 e2 e3 e4', 'a redrive completes the stream in order');
 is_deeply([ check_order($nats, 'OUTBOX') ], [], 'with a rising ce-sequence');
+
+# The cheap read knows no failures, so it must leave a backlog alone until its dead letters are read.
+my $backlog = q{SELECT count(outbox.enqueue('order', 'b' || a % 100, 'backlog', '{}')) FROM generate_series(1, 2100) a};
+my $failure = 'SELECT failed_at FROM outbox.dead_letters';
+
+source_sql($source, 'owner', 'DELETE FROM outbox.source_event');
+source_sql($source, 'app', "$backlog; SELECT outbox.enqueue_text('order', '2', 'dead', repeat('x', 3000)); $backlog");
+wait_finished($source, 1) or die 'not published';
+my $failed_at = on($failure);
+remove_sidecar();
+$nats->tool('delete', 'OUTBOX');
+source_sql($source, 'owner', 'SELECT outbox.source_resend()');
+note_cheap_pages($source);
+start_sidecar();
+is(on($failure), $failed_at, 'a dead letter in the middle of a backlog keeps its failure');
+reads_cheaply($source, 'behind it');
 
 check_no_crash($node);
 done_testing();

@@ -5,6 +5,7 @@ use strict;
 use warnings;
 
 use OutboxBridge qw(end_lease wait_finished);
+use OutboxCheapRead;
 use OutboxRounds;
 use OutboxSource;
 use OutboxTest;
@@ -25,7 +26,7 @@ sub goes_on_and_dies
 {
 	write_round($source) foreach 1 .. 3;
 	all_finish($sidecar->name . ', before it is lost');
-	$sidecar->stop('immediate');
+	during_cheap_read($source, $sidecar->name . ' is lost', sub { $sidecar->stop('immediate') }, \&write_round);
 	check_no_crash($sidecar);
 	wait_for_query($source, 'shop', q{SELECT count(*) = 0 FROM pg_stat_activity WHERE usename = 'sidecar'}) or die 'its session stays';
 	end_lease($source);
@@ -38,13 +39,14 @@ sub takes_over
 	($sidecar, my $name) = @_;
 
 	all_finish($name);
-	write_round($source);
+	reads_cheaply($source, "$name, later", \&write_round);
 	all_finish("$name, later");
 	stream_follows_commits($nats, $name);
 	is_healthy($sidecar, $name);
 	return;
 }
 
+note_cheap_pages($source);
 point_bridge($sidecar, source_conninfo($source));
 write_round($source);
 all_finish('at first');

@@ -5,6 +5,7 @@
 use strict;
 use warnings;
 
+use OutboxCheapRead;
 use OutboxProxy;
 use OutboxRounds;
 use OutboxSource;
@@ -34,7 +35,7 @@ sub take_over
 	all_arrive($sidecar, $name);
 	reports($sidecar, $health, $name);
 	forget_alarm($sidecar);
-	write_round($source);
+	reads_cheaply($source, "$name, later", \&write_round);
 	all_arrive($sidecar, "$name, later");
 	is_healthy($sidecar, "$name, later");
 	return;
@@ -48,13 +49,14 @@ sub restored
 	my $file = "$PostgreSQL::Test::Utils::tmp_check/$name.dump";
 	my $new = new_source($name, kit => 0, extra => $tcp);
 
-	$address->mode('cut');
+	during_cheap_read($source, "$name, cut off", sub { $address->mode('cut') }, \&write_round);
 	write_round($source);
 	system_or_bail('pg_dump', '-Fc', '--no-sync', '-f', $file, '-d', source_conninfo($source, 'owner'));
 	system_or_bail('pg_restore', '--exit-on-error', '-d', source_conninfo($new, 'owner'), $file);
 	if ($opt{stale})
 	{
 		$address->mode('forward');
+		reads_cheaply($source, "$name, ahead of the dump", \&write_round);
 		all_arrive($sidecar, "$name, ahead of the dump");
 		$address->mode('cut');
 	}
@@ -71,6 +73,7 @@ sub restore_takes_over
 	return take_over($new, $name, $health);
 }
 
+note_cheap_pages($source);
 use_up_xids($source, 5000);
 point_bridge($sidecar, 'host=127.0.0.1 port=' . $address->port . ' dbname=shop user=sidecar');
 write_round($source);
@@ -92,6 +95,7 @@ $standby->restart;
 # More than a standby's sequence can be ahead, so that the new primary gives these numbers again.
 my @forgotten = map { write_round($source) } 1 .. 3;
 
+reads_cheaply($source, 'ahead of the standby', \&write_round);
 all_arrive($sidecar, 'ahead of the standby');
 $standby->promote;
 is($standby->safe_psql('shop', "SELECT count(*) FROM outbox.source_event WHERE event_id = '$forgotten[0]'"), 0, 'the standby lacks published events');
@@ -107,7 +111,7 @@ my $old_xid = next_xid($source);
 restore_takes_over($lower, 'restored with lower transaction ids', 'source_rewound');
 cmp_ok(next_xid($source), '<', 5000, 'the new cluster has not reached the transaction ids of the dump');
 use_up_xids($source, $old_xid);
-write_round($source);
+reads_cheaply($source, 'when it has passed them', \&write_round);
 all_arrive($sidecar, 'when it has passed them');
 is_healthy($sidecar, 'when it has passed them');
 

@@ -4,6 +4,7 @@ use strict;
 use warnings;
 
 use OutboxBridge;
+use OutboxCheapRead;
 use OutboxSource;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
@@ -43,6 +44,7 @@ sub goes_on
 	return is(join('', @said), '2|0', "$name leaves no gap");
 }
 
+note_cheap_pages($source);
 bridge_to($node, 'postgres', $source, '1 s');
 put($source, 1, 'first');
 wait_finished($source) or die 'not published';
@@ -53,6 +55,10 @@ await(q{state = 'active'});
 
 crash_and_move();
 goes_on('a wait for its own lease');
+
+reads_cheaply($source, 'before a crash');
+during_cheap_read($source, 'the crash', \&crash_and_move);
+goes_on('a cheap page that the crash has lost');
 
 on(q{CREATE FUNCTION lose() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'the answer is lost'; END $$;
 	DO $$ BEGIN EXECUTE format('CREATE TRIGGER lose BEFORE UPDATE OF progress ON outbox.bridge_source FOR EACH ROW
