@@ -72,7 +72,7 @@ td.n+td:not(.n),th.n+th:not(.n) button{padding-left:14px}
 td:last-child,th:last-child button{padding-right:0}
 .name{display:inline-block;min-width:9ch;max-width:30ch;overflow-wrap:anywhere}td>code{display:inline-block;min-width:14ch}time,.nowrap{white-space:nowrap}
 #backlog td:last-child{width:45%}#backlog td .bar{margin-top:3px}
-@media (min-width:861px){#subscriptions td>code{max-width:34ch}}
+@media (min-width:861px){#subscriptions td>code{max-width:34ch}#subscriptions h3~table td:first-child{min-width:18ch}}
 footer{color:var(--dim);font-size:13px;padding-bottom:32px}
 @media (max-width:860px){header,main,footer{padding-left:14px;padding-right:14px}section{padding:14px}
 table,tbody,tr,td,thead,th{display:block}

@@ -90,7 +90,7 @@ ask("SELECT outbox.park_message('billing', '$snoozed')");
 like(ask('SELECT outbox.report_html()') =~ s/(<[^>]*>)+/|/gr, qr{\|c\|made\|0\|parked\|}, 'until it is parked');
 ask('ALTER SYSTEM RESET outbox.lag_warning; SELECT pg_reload_conf()');
 
-# --- two queues of two roles: 60 snoozed messages are older than all failures
+# --- two queues of two roles, which get nothing from the stream: 60 snoozed messages are older than all failures
 ask('CREATE DATABASE queues');
 ask('CREATE EXTENSION outbox', 'queues');
 wait_relay($node, 'queues');
@@ -103,8 +103,8 @@ CREATE ROLE operator LOGIN;
 CREATE ROLE member LOGIN NOINHERIT IN ROLE biller;
 SELECT outbox.grant_consumer('biller'), outbox.grant_consumer('<shipper>'), outbox.grant_reader('reader'),
        outbox.grant_operator('operator'), outbox.grant_monitor('member');
-SELECT outbox.subscribe_queue('OUTBOX', 'bills', role => 'biller'),
-       outbox.subscribe_queue('OUTBOX', 'parcels', role => '<shipper>', max_attempts => 1);
+SELECT outbox.subscribe_queue('OUTBOX', 'bills', role => 'biller', subject => 'outbox.bill.>'),
+       outbox.subscribe_queue('OUTBOX', 'parcels', role => '<shipper>', subject => 'outbox.parcel.>', max_attempts => 1);
 SELECT outbox.put_message('bills', 'order', 's' || i, 'placed', '{}') FROM generate_series(1, 60) i;
 SELECT outbox.snooze_message('bills', event_id, attempt, '1 h') FROM outbox.receive('bills', 100);
 SELECT outbox.put_message('bills', 'order', id, 'placed', '"PAYLOAD-2"') FROM unnest('{a, b}'::text[]) id;

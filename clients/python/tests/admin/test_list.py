@@ -26,6 +26,7 @@ def test_filters_and_the_search_narrow_the_list(billing, new_queue, staff):
     assert list(staff.messages("?state__exact=1")) == ["1 placed", "3 placed"]
     assert list(staff.messages("?queue=shipping&state__exact=2")) == []
     assert list(staff.messages("?queue=it's+%25s+gone")) == []
+    assert ">emptied</a>" in staff.client.get(f"{LIST}?queue=emptied").text
     assert list(staff.messages(f"?q={event_id}")) == list(staff.messages("?q=expired")) == ["1 placed"]
     assert list(staff.messages("?o=-1")) == ["3 placed", "2 placed", "1 placed"]
 
