@@ -9,6 +9,7 @@ use List::Util qw(shuffle);
 use OutboxBridge;
 use OutboxSource;
 use OutboxTest;
+use PostgreSQL::Test::Utils qw(slurp_file);
 use Test::More;
 
 srand($ENV{RUNS_SEED} // 1);
@@ -90,7 +91,7 @@ sub source_has
 sub sidecar_keeps
 {
 	my ($name, @kinds) = @_;
-	my $list = q{coalesce(string_agg(n || ':' || aggregate_id, ' ' ORDER BY n), '')};
+	my $list = q{coalesce(string_agg(concat(n, ':', aggregate_id), ' ' ORDER BY n), '')};
 	my $expected =
 	  owner("SELECT $list FROM outbox.source_event WHERE event_type = ANY (string_to_array('@kinds', ' '))");
 	local $Test::Builder::Level = $Test::Builder::Level + 1;
@@ -150,6 +151,7 @@ ok(wait_bridge($node, 'postgres', 'saved'), 'and has no failure left to report')
 is(on(q{SELECT count(*), count(DISTINCT aggregate_id) FROM outbox.events WHERE event_type = 'plain'}),
 	owner(q{SELECT count(DISTINCT event_id), count(DISTINCT event_id) FROM outbox.events WHERE event_type = 'plain'}),
 	'an event that comes again is logged once');
+unlike(slurp_file($node->logfile), qr/duplicate key/, 'and makes no page fail');
 
 on("SELECT outbox.redrive(event_type => '$_')") foreach qw(refused refused_twice);
 delete @failed{qw(refused refused_twice)};
