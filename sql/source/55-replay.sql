@@ -136,7 +136,8 @@ BEGIN
         RETURN NEXT;
     ELSE
         SELECT * INTO after, reached FROM outbox.source_next_blocks(
-            from_time, CASE wanted WHEN 'survey' THEN 20 ELSE 1 END, asked_after, (request->>'up_to')::bigint);
+            from_time, CASE wanted WHEN 'survey' THEN 20 WHEN 'details' THEN 5 ELSE 1 END,
+            asked_after, (request->>'up_to')::bigint);
         answer := jsonb_strip_nulls(jsonb_build_object('reached', reached, 'groups', CASE
             WHEN wanted <> 'events' THEN outbox.source_survey(request, after, reached, wanted = 'details') END));
         RETURN NEXT;

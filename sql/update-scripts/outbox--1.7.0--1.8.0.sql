@@ -747,6 +747,13 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'archive_findings', NULL, '1.3.0');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_archive', NULL, '1.4.0');
 
+-- ---- sql/update/1.8.0/takeovers.sql
+
+-- A job of an earlier release reads only the log.
+ALTER TABLE outbox.replay_job
+    ADD COLUMN takeover_position bigint,
+    ADD COLUMN takeover_from_time timestamptz;
+
 -- ---- sql/install/replay/jobs.sql
 
 COMMENT ON COLUMN outbox.replays.batch_id IS 'the id that outbox.replay() returned, sent as x-replay-batch-id';
@@ -804,6 +811,84 @@ CALL outbox.fix_settings('outbox.replay_query');
 COMMENT ON COLUMN outbox.sent_payloads.position IS 'the position of the event';
 COMMENT ON COLUMN outbox.sent_payloads.kind IS 'j for JSON, t for text, x for bytes';
 COMMENT ON COLUMN outbox.sent_payloads.bytes IS 'JSON is in UTF-8, and a text is in the encoding of the database';
+CREATE OR REPLACE FUNCTION outbox.replay_for(
+    caller oid, subject text, event_type text, aggregate_type text, aggregate_id text,
+    from_time timestamptz, to_time timestamptz, from_position bigint, to_position bigint,
+    target_stream text, target_prefix text, target_url text, rate integer,
+    query text, archive text, clickhouse text, dry_run boolean,
+    OUT batch_id uuid, OUT of_type text, OUT events bigint, OUT bytes bigint, OUT first_position bigint, OUT last_position bigint,
+    OUT first_time timestamptz, OUT last_time timestamptz)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    job outbox.replay_job;
+    asked outbox.replay_job;
+    has_target boolean := num_nonnulls(target_stream, target_prefix, target_url) > 0;
+BEGIN
+    IF num_nonnulls(query, archive, clickhouse) > 1 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'query, archive and clickhouse exclude each other';
+    END IF;
+    -- The routes are a target only for a caller who says dry_run => false.
+    has_target := has_target OR dry_run IS FALSE AND EXISTS (SELECT FROM outbox.routing);
+    IF NOT dry_run AND NOT has_target THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'a replay needs a target',
+            HINT = format('Name the stream: target_stream => %L.', current_setting('outbox.stream'));
+    END IF;
+    job.batch_id := gen_random_uuid();
+    job.requested_by := session_user;
+    job.requested_at := clock_timestamp();
+    job.source := CASE WHEN query IS NOT NULL THEN 'query' WHEN archive IS NOT NULL THEN 'archive' WHEN clickhouse IS NOT NULL THEN 'clickhouse' ELSE 'log' END;
+    job.source_text := coalesce(query, archive, clickhouse);
+    job.subject := subject; job.event_type := event_type; job.aggregate_type := aggregate_type; job.aggregate_id := aggregate_id;
+    job.from_time := coalesce(from_time, '-infinity'); job.to_time := coalesce(to_time, 'infinity');
+    job.from_position := coalesce(from_position, 1); job.to_position := coalesce(to_position, 9223372036854775807);
+    job.has_start := from_position IS NOT NULL OR job.from_time > '-infinity';
+    job.target_url := target_url; job.target_stream := target_stream; job.target_prefix := target_prefix; job.rate := rate;
+    job.state := 'queued'; job.done := 0; job.run_done := 0; job.repeated := 0; job.ahead := 0; job.runs := 0; job.position_reached := 0;
+    job.not_due := 0;
+    PERFORM outbox.check_replay(job, caller);
+    PERFORM outbox.check_filter(subject);
+    PERFORM outbox.require_lease(is_deferrable => true) WHERE has_target AND dry_run IS NOT TRUE;
+    -- Midnight is on a quarter of an hour in every time zone.
+    IF from_time = to_time AND isfinite(to_time) AND extract(epoch FROM to_time) % 900 = 0 THEN
+        RAISE WARNING USING MESSAGE = 'the time range of the replay is a single instant',
+            HINT = 'A date alone is its midnight. For a whole day, give the next day as to_time.';
+    END IF;
+    IF job.source = 'log' THEN
+        asked := job;
+        -- The functions below use their caller's snapshot, which must be taken after the locks.
+        -- These also keep every range until the transaction ends.
+        PERFORM FROM outbox.log WHERE (SELECT outbox.snapshot_is_complete()) LIMIT 1;
+        SELECT p.from_position, p.to_position INTO job.from_position, job.to_position
+        FROM outbox.positions_between(job.from_position, job.to_position, job.from_time, job.to_time) p;
+        PERFORM outbox.report_removed(asked, NOT has_target OR dry_run IS TRUE);
+        -- The source knows by time, and not by position, which events it lacks.
+        IF from_position IS NULL AND to_position IS NULL AND outbox.library_fits() THEN
+            job := outbox.plan_takeovers(job, only_warn => NOT has_target OR dry_run IS TRUE);
+        ELSE
+            PERFORM outbox.check_takeovers(from_position, to_position, from_time, to_time, job.has_start,
+                                           only_warn => NOT has_target OR dry_run IS TRUE);
+        END IF;
+        SELECT coalesce(array_agg(r.generation), '{1}') INTO job.ranges FROM outbox.ring r;
+    ELSIF job.source <> 'query' THEN
+        PERFORM outbox.report_unarchived(job, NOT has_target OR dry_run IS TRUE);
+        PERFORM outbox.report_undated_copy(job.from_time, job.to_time);
+        -- The other sidecars may have written to this archive too.
+        PERFORM outbox.check_takeovers(from_position, to_position, from_time, to_time, true, only_warn => true);
+    END IF;
+    IF (NOT has_target OR dry_run) AND job.takeover_position IS NOT NULL THEN
+        RETURN QUERY SELECT NULL::uuid, s.* FROM outbox.survey_with_takeovers(job) s;
+        RETURN;
+    ELSIF NOT has_target OR dry_run THEN
+        RETURN QUERY SELECT NULL::uuid, s.* FROM outbox.replay_survey(job) s;
+        RETURN;
+    END IF;
+    PERFORM outbox.require_armed();
+    INSERT INTO outbox.replay_job SELECT job.*;
+    PERFORM outbox.tell_replayers();
+    batch_id := job.batch_id;
+    RETURN NEXT;
+END $$;
 CALL outbox.fix_settings('outbox.replay_for');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'replay');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'removed_between', '1.1.0');
@@ -2258,10 +2343,211 @@ UNION ALL SELECT 'owner', 'ALL', unnest('{bridge_sidecar, bridge_report, bridge_
 
 -- ---- sql/install/bridge/gaps.sql
 
+CREATE FUNCTION outbox.check_own_turn(to_position bigint, to_time timestamptz, only_warn boolean) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    held jsonb := (SELECT b.progress->'held' FROM outbox.bridge_source b);
+BEGIN
+    IF outbox.lease_state() <> 'held'
+        AND (to_position <= (held->>'reserved')::bigint OR to_time <= (held->>'at')::timestamptz) IS NOT TRUE THEN
+        IF only_warn THEN
+            RAISE WARNING USING MESSAGE = 'other sidecars may have published later events',
+                DETAIL = 'This sidecar does not hold the lease of its source.',
+                HINT = 'Use the sidecar whose state in outbox.bridge_status is active.';
+        ELSE
+            PERFORM outbox.require_lease();
+        END IF;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_own_turn IS 'fails if a range ends after this sidecar last held the lease';
+CREATE FUNCTION outbox.takeover_within(
+    from_position bigint, to_position bigint, from_time timestamptz, to_time timestamptz, has_start boolean)
+RETURNS outbox.bridge_gap LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT * FROM outbox.bridge_gap g
+    WHERE (g.up_to < from_position OR g.after >= to_position OR g.ended_at < from_time OR g.began_at > to_time)
+          IS NOT TRUE
+      AND (has_start OR NOT EXISTS (SELECT FROM outbox.purges p WHERE p.events > 0 AND p.last_position > g.up_to))
+    ORDER BY g.up_to DESC LIMIT 1
+$$;
+COMMENT ON FUNCTION outbox.takeover_within IS 'the last takeover in a range of positions and times, or null';
+CREATE FUNCTION outbox.report_takeover(
+    gap outbox.bridge_gap, has_start boolean, only_warn boolean, why text DEFAULT NULL,
+    first_time timestamptz DEFAULT NULL)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    lack text := format('other sidecars may have published events between positions %s and %s',
+                        gap.after + 1, gap.up_to);
+    facts text := concat_ws(
+        ' ', format('This sidecar took over at %s, and does not have their events.', gap.ended_at), why);
+    remedy text := concat_ws(
+        ' ', 'A replay is whole with from_time => ' || quote_literal(first_time) || ' or later.',
+        format('Give from_position => %s for the events since the takeover.', gap.up_to + 1),
+        'See docs/managed.md, "Replays after a takeover".');
+BEGIN
+    IF NOT only_warn AND (has_start OR (SELECT min(l.position) FROM outbox.log l) <= gap.after) THEN
+        RAISE no_data_found USING MESSAGE = lack, DETAIL = facts, HINT = remedy;
+    END IF;
+    RAISE WARNING USING MESSAGE = lack, DETAIL = facts, HINT = remedy;
+END $$;
+COMMENT ON FUNCTION outbox.report_takeover IS 'refuses a range that lacks the events of other sidecars, or warns of it';
+CREATE OR REPLACE FUNCTION outbox.check_takeovers(
+    from_position bigint, to_position bigint, from_time timestamptz, to_time timestamptz, has_start boolean,
+    only_warn boolean DEFAULT false)
+RETURNS void LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    gap outbox.bridge_gap;
+BEGIN
+    PERFORM outbox.check_own_turn(to_position, to_time, only_warn);
+    gap := outbox.takeover_within(from_position, to_position, from_time, to_time, has_start);
+    IF gap IS NOT NULL THEN
+        PERFORM outbox.report_takeover(gap, has_start, only_warn);
+    END IF;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('reader', 'EXECUTE', 'check_takeovers', '1.4.0'),
     ('owner', 'ALL', 'bridge_gap', '1.4.0'),
     ('owner', 'ALL', 'bridge_record_gap', '1.4.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{check_own_turn, takeover_within, report_takeover}'::name[]), '1.8.0';
+
+-- ---- sql/install/replay/takeovers.sql
+
+CREATE FUNCTION outbox.takeover_request(
+    job outbox.replay_job, wanted text, after bigint, OUT conninfo text, OUT request jsonb)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    bridge outbox.bridge_source := (SELECT b FROM outbox.bridge_source b);
+BEGIN
+    -- outbox.health() knows the words "start a new replay".
+    IF bridge IS NULL THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the bridge was removed, and the replay needs its source';
+    ELSIF job.state = 'running' AND bridge.rewound_at > job.requested_at THEN
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = 'the source was set back during the replay; start a new replay when the sidecar has caught up';
+    END IF;
+    IF wanted = 'survey'
+        AND (job.subject IS NOT NULL OR (SELECT min(l.position) FROM outbox.log l) <= job.takeover_position) THEN
+        wanted := 'details';
+    END IF;
+    conninfo := bridge.conninfo;
+    request := jsonb_strip_nulls(jsonb_build_object(
+        'replay', wanted, 'source', bridge.progress->'source', 'receipt', bridge.progress#>'{receipt, id}',
+        'after', after, 'up_to', job.takeover_position, 'from_time', job.takeover_from_time, 'to_time', job.to_time,
+        'aggregate_type', encode(convert_to(job.aggregate_type, 'UTF8'), 'hex'),
+        'aggregate_id', encode(convert_to(job.aggregate_id, 'UTF8'), 'hex'),
+        'event_type', encode(convert_to(job.event_type, 'UTF8'), 'hex')));
+END $$;
+COMMENT ON FUNCTION outbox.takeover_request IS 'what a replay asks the source about the events after a position';
+CREATE FUNCTION outbox.is_logged(event_id uuid, occurred_at timestamptz, "position" bigint, up_to bigint)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
+SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM (SELECT e.position, e.occurred_at FROM outbox.log e WHERE e.event_id = $1 OFFSET 0) l
+        WHERE (l.occurred_at = $2 OR l.position = $3) AND l.position <= up_to
+          AND coalesce((SELECT d.state = 'd' FROM outbox.delivery d WHERE d.position = l.position),
+                       outbox.settled_at(l.position) IS NOT NULL));
+END $$;
+COMMENT ON FUNCTION outbox.is_logged IS
+'whether the log has this event of the source as published, at a position up to the last argument';
+CREATE FUNCTION outbox.takeover_counts(job outbox.replay_job, answer jsonb)
+RETURNS TABLE (event_type text, events bigint, bytes bigint, first_position bigint, last_position bigint,
+               first_time timestamptz, last_time timestamptz)
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT outbox.from_hex(g.event_type), sum(g.events)::bigint, sum(g.bytes)::bigint,
+           min(g.first_position), max(g.last_position), min(g.first_time), max(g.last_time)
+    FROM jsonb_to_recordset(answer->'groups') g (
+        event_type text, events bigint, bytes bigint, first_position bigint, last_position bigint,
+        first_time timestamptz, last_time timestamptz,
+        event_id uuid, occurred_at timestamptz, aggregate_type text, aggregate_id text, subject text)
+    WHERE CASE
+        WHEN g.event_id IS NULL THEN true
+        WHEN job.subject IS NOT NULL AND outbox.subject_matches(job.subject, outbox.subject_of(
+            outbox.from_hex(g.aggregate_type), outbox.from_hex(g.aggregate_id), outbox.from_hex(g.event_type),
+            outbox.from_hex(g.subject))) IS NOT TRUE THEN false
+        ELSE NOT outbox.is_logged(g.event_id, g.occurred_at, g.first_position, job.takeover_position) END
+    GROUP BY 1
+$$;
+COMMENT ON FUNCTION outbox.takeover_counts IS
+'what a replay takes from the part of the source that an answer has counted, for each event type';
+CREATE FUNCTION outbox.takeover_survey(job outbox.replay_job)
+RETURNS TABLE (event_type text, events bigint, bytes bigint, first_position bigint, last_position bigint,
+               first_time timestamptz, last_time timestamptz)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    answer jsonb := '{"reached": 0}';
+BEGIN
+    WHILE (answer->'reached')::bigint < job.takeover_position LOOP
+        SELECT outbox.ask_source(r.conninfo, r.request::text) INTO answer
+        FROM outbox.takeover_request(job, 'survey', (answer->'reached')::bigint) r;
+        RETURN QUERY SELECT * FROM outbox.takeover_counts(job, answer);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.takeover_survey IS
+'what a replay would take from the source, in any number of rows for each event type';
+CREATE FUNCTION outbox.survey_with_takeovers(job outbox.replay_job)
+RETURNS TABLE (event_type text, events bigint, bytes bigint, first_position bigint, last_position bigint,
+               first_time timestamptz, last_time timestamptz)
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT s.event_type, coalesce(sum(s.events), 0)::bigint, coalesce(sum(s.bytes), 0)::bigint,
+           min(s.first_position), max(s.last_position), min(s.first_time), max(s.last_time)
+    FROM (SELECT * FROM outbox.replay_survey(job) l WHERE l.event_type IS NOT NULL
+          UNION ALL
+          SELECT * FROM outbox.takeover_survey(job)) s
+    GROUP BY GROUPING SETS ((), (s.event_type))
+    ORDER BY grouping(s.event_type) DESC, s.event_type
+$$;
+COMMENT ON FUNCTION outbox.survey_with_takeovers IS 'outbox.replay_survey() for a replay that also reads the source';
+CREATE FUNCTION outbox.ask_horizon(job outbox.replay_job, OUT whole_from timestamptz, OUT lack text)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    state text := (SELECT b.state FROM outbox.bridge_status b);
+    horizon jsonb;
+BEGIN
+    whole_from := 'infinity';
+    IF (state IN ('active', 'waiting')) IS NOT TRUE THEN
+        lack := format('The source cannot be asked for them, because the bridge is %s.', coalesce(state, 'removed'));
+        RETURN;
+    END IF;
+    SELECT outbox.ask_source(r.conninfo, r.request::text) INTO horizon FROM outbox.takeover_request(job, 'horizon', 0) r;
+    whole_from := coalesce((horizon->>'up_to')::timestamptz + interval '1 us', '-infinity');
+    lack := format(CASE horizon->>'cause'
+        WHEN 'trimmed' THEN 'The source has removed events from up to %s, and removes more as they grow old.'
+        WHEN 'older kit' THEN 'The source has no ce-sequence for events from before its kit was updated at %s.'
+        ELSE 'The source has no ce-sequence for events up to %s, because a sidecar before 1.8.0 published them.' END,
+        (horizon->>'up_to')::timestamptz);
+EXCEPTION WHEN connection_exception THEN
+    lack := format('The source cannot be asked for them: %s.', rtrim(SQLERRM, '.'));
+END $$;
+COMMENT ON FUNCTION outbox.ask_horizon IS 'the first time from which the source can replay all published events';
+CREATE FUNCTION outbox.plan_takeovers(INOUT job outbox.replay_job, only_warn boolean)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    gap outbox.bridge_gap;
+    horizon record;
+BEGIN
+    PERFORM outbox.check_own_turn(NULL, job.to_time, only_warn);
+    gap := outbox.takeover_within(NULL, NULL, job.from_time, job.to_time, job.has_start);
+    IF gap IS NULL THEN
+        RETURN;
+    END IF;
+    horizon := outbox.ask_horizon(job);
+    IF horizon.whole_from > job.from_time THEN
+        PERFORM outbox.report_takeover(gap, job.has_start, only_warn, horizon.lack,
+                                       least(horizon.whole_from, gap.ended_at + interval '1 us'));
+    END IF;
+    IF horizon.whole_from <= gap.ended_at THEN
+        job.takeover_position := (SELECT max(g.up_to) FROM outbox.bridge_gap g);
+        job.takeover_from_time := greatest(job.from_time, horizon.whole_from);
+        job.from_position := 1;
+        job.to_position := greatest(job.to_position, job.takeover_position);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.plan_takeovers IS
+'part of outbox.replay(): lets a replay of the log take from the source what other sidecars have published';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{takeover_request, is_logged, takeover_counts, takeover_survey, survey_with_takeovers,
+                                ask_horizon, plan_takeovers}'::name[]), '1.8.0';
 
 -- ---- sql/install/bridge/queues.sql
 

@@ -31,6 +31,7 @@ typedef struct OutboxReplayJob
 	int64		from_position;
 	int64		to_position;
 	bool		has_start;		/* the caller gave from_position or from_time */
+	int64		takeover_position; /* the source gives what the log lacks up to here; 0: the source is not read */
 	const char *target_url;
 	const char *target_stream;
 	const char *target_prefix;

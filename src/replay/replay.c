@@ -52,7 +52,9 @@ typedef struct Replay
 	int64		tell_at;
 	OutboxLiveWatch live;
 
-	OutboxReplaySource *counter; /* counts the events of the log; NULL: total is known */
+	bool		is_counting;
+	OutboxReplaySource *counter; /* counts the events of the log; NULL: that is done */
+	int64		counted_up_to;	/* the position that the count on a sidecar's source has reached */
 	int64		counted;
 	int64		count_at;
 	int64		left_out;		/* erased events, which the source and its total include */
@@ -83,6 +85,8 @@ get_figures(OutboxReplayFigures *figures)
 		snprintf(text, sizeof(text), "position %lld: %s", (long long) player->trouble_position, player->text);
 	else if (outbox_run_find_trouble(&replay.run, BROKER_OFFLINE, &status))
 		snprintf(text, sizeof(text), "not connected: %s", status.text);
+	else if (outbox_replay_page_trouble() != NULL && replay.run.state == OUTBOX_RUN_RUNNING)
+		strlcpy(text, outbox_replay_page_trouble(), sizeof(text));
 	*figures = (OutboxReplayFigures) {
 		.total = replay.total < 0 || replay.left_out == 0 ? replay.total : Max(replay.total - replay.left_out, events_passed()),
 		.done = job->done + player->done,
@@ -105,6 +109,9 @@ tell(OutboxRun *run)
 
 	get_figures(&figures);
 	word = outbox_replay_tell(replay.job, &figures);
+	/* A spare calls no replayer for another sidecar's erasure of events that its log lacks. */
+	if (run->paused && word == OUTBOX_REPLAY_GO_ON && replay.job->takeover_position > 0)
+		outbox_replay_outdate_erasures();
 	/* outbox.erase() takes the new figures as a sign that none of its events is sent any more. */
 	run->has_erased = outbox_replay_load_erasures(replay.job, replay.worker->database);
 	run->paused = word == OUTBOX_REPLAY_WAIT;
@@ -168,6 +175,8 @@ open_source(OutboxRun *run, int64_t after)
 		return replay.open(after);
 	if (outbox_replay_is_outside(replay.job))
 		return outbox_replay_outside_open(replay.job, &replay.envelope, after);
+	if (replay.job->takeover_position > 0)
+		return outbox_replay_takeover_open(replay.job, replay.worker->database, &replay.envelope, after);
 	if (outbox_replay_is_log(replay.job))
 		return outbox_replay_log_open(replay.job, replay.worker->database, &replay.envelope, after);
 	source = outbox_replay_sql_open(replay.job, after, &count);
@@ -195,18 +204,24 @@ connect_to(OutboxRun *run, const OutboxRunTarget *target, Broker **broker)
 
 /* ------------------------------------------------------------------ counting */
 
-/* Goes on to count the events of the log, for a short time. */
+/* Goes on to count for a short time: the events of the log, and then those of other sidecars. */
 static void
 count_on(int64 now)
 {
-	bool		more = outbox_replay_log_count(replay.counter, &replay.counted);
-
+	if (replay.counter == NULL)
+	{
+		outbox_replay_page_count(replay.job, &replay.counted_up_to, &replay.counted);
+		now = outbox_clock_now();
+	}
+	else if (!outbox_replay_log_count(replay.counter, &replay.counted))
+	{
+		replay.counter->close(replay.counter);
+		replay.counter = NULL;
+	}
 	replay.count_at = now + COUNT_US;
-	if (more)
-		return;
-	replay.counter->close(replay.counter);
-	replay.counter = NULL;
-	replay.total = replay.counted;
+	replay.is_counting = replay.counter != NULL || replay.counted_up_to < replay.job->takeover_position;
+	if (!replay.is_counting)
+		replay.total = replay.counted;
 }
 
 /*
@@ -224,7 +239,8 @@ begin_to_count(void)
 	else if (outbox_replay_is_log(replay.job))
 	{
 		replay.counter = outbox_replay_log_open(replay.job, replay.worker->database, &replay.envelope, 0);
-		for (int i = 0; i < COUNTED_FIRST && replay.counter != NULL; i++)
+		replay.is_counting = true;
+		for (int i = 0; i < COUNTED_FIRST && replay.is_counting; i++)
 			count_on(outbox_clock_now());
 	}
 }
@@ -244,7 +260,7 @@ wait_for_something(int64 wait_us)
 	/* While live traffic holds it up, it is looked at. */
 	if (replay.live.traffic == OUTBOX_LIVE_BUSY)
 		until = Min(until, replay.live.look_at);
-	if (replay.counter != NULL)
+	if (replay.is_counting)
 		until = Min(until, replay.count_at);
 	until = (until - now + 999) / 1000;
 	(void) WaitEventSetWait(replay.events, Max(until, 0), event, lengthof(event), PG_WAIT_EXTENSION);
@@ -279,7 +295,7 @@ run_to_end(OutboxJobWorker *worker, OutboxRun *run)
 			outbox_job_worker_check();
 		if (run->state != OUTBOX_RUN_RUNNING)
 			break;
-		if (replay.counter != NULL && (now >= replay.count_at || (wait_us != 0 && traffic == OUTBOX_LIVE_IDLE)))
+		if (replay.is_counting && (now >= replay.count_at || (replay.counter != NULL && wait_us != 0 && traffic == OUTBOX_LIVE_IDLE)))
 		{
 			count_on(now);
 			wait_us = 0;
@@ -344,7 +360,8 @@ outbox_replay_send(OutboxReplayOpen open, int64 count)
 		return NULL;
 	if (run->state != OUTBOX_RUN_DONE)
 		return run->state == OUTBOX_RUN_CANCELLED ? "cancelled" : "stopped";
-	if (replay.total < 0)
+	/* A sidecar's source leaves out what was erased after the count, and does not say so. */
+	if (replay.total < 0 || job->takeover_position > 0)
 		replay.total = events_passed();
 	return "done";
 }

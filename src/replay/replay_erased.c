@@ -16,6 +16,13 @@
 #include "replay/replay_sources.h"
 #include "runtime/replayers.h"
 
+#define OF_JOB_SOURCE "SELECT *, outbox.aggregate_hash(aggregate_type, aggregate_id) FROM outbox.erased_from($1)"
+
+/* The positions of other sidecars are exact too, but lie before the log. */
+#define ACROSS_TAKEOVERS \
+	"SELECT aggregate_type, aggregate_id, position, -9e18::bigint, outbox.aggregate_hash(aggregate_type, aggregate_id)" \
+	" FROM outbox.erasures WHERE position > 0"
+
 /* An aggregate's events are erased up to this position, and up to this time. */
 typedef struct Erased
 {
@@ -25,6 +32,7 @@ typedef struct Erased
 } Erased;
 
 static HTAB *erased = NULL;
+static bool is_current = false;
 
 static void
 add_erasure(HeapTuple tuple, TupleDesc desc)
@@ -56,14 +64,15 @@ outbox_replay_load_erasures(const OutboxReplayJob *job, OutboxDatabase *database
 	Oid type = TEXTOID;
 	Datum source;
 
-	if (erased != NULL && calls == loaded_calls)
+	if (is_current && calls == loaded_calls)
 		return is_recent;
+	is_current = true;
 	loaded_calls = calls;
 	if (erased == NULL)
 		erased = hash_create("outbox erasures", 64, &shape, HASH_ELEM | HASH_BLOBS);
 	outbox_replay_begin();
 	source = CStringGetTextDatum(job->source);
-	if (SPI_execute_with_args("SELECT *, outbox.aggregate_hash(aggregate_type, aggregate_id) FROM outbox.erased_from($1)", 1, &type, &source, NULL, false, 0) != SPI_OK_SELECT)
+	if (SPI_execute_with_args(job->takeover_position > 0 ? ACROSS_TAKEOVERS : OF_JOB_SOURCE, 1, &type, &source, NULL, false, 0) != SPI_OK_SELECT)
 		elog(ERROR, "could not read outbox.erasures");
 	for (uint64 i = 0; i < SPI_processed; i++)
 		add_erasure(SPI_tuptable->vals[i], SPI_tuptable->tupdesc);
@@ -72,6 +81,13 @@ outbox_replay_load_erasures(const OutboxReplayJob *job, OutboxDatabase *database
 	is_recent = SPI_processed > 0;
 	outbox_replay_end();
 	return is_recent;
+}
+
+/* Has the next call read the erasures again, although the replayers were not called. */
+void
+outbox_replay_outdate_erasures(void)
+{
+	is_current = false;
 }
 
 /* The aggregate's hash is that of outbox_source_aggregate(), or that of the log. */

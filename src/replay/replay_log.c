@@ -48,6 +48,7 @@ typedef struct LogSource
 	bool		one_aggregate;
 	uint64		agg_hash;		/* of that one */
 	int64		behind;			/* done with up to this position */
+	int64		limit;			/* no row with a higher position is looked at yet */
 	MemoryContext memory;		/* of the source */
 	MemoryContext row_memory;
 
@@ -197,6 +198,12 @@ rest(OutboxReplaySource *base)
 
 /* ------------------------------------------------------------------ rows */
 
+static bool
+is_at_end(const LogSource *source)
+{
+	return source->merge.at == NULL || outbox_log_scan_position(source->merge.at) > source->limit;
+}
+
 /* Goes on to the next row. False: there is none, or the transaction has looked at enough of them. */
 static bool
 advance(LogSource *source)
@@ -207,7 +214,7 @@ advance(LogSource *source)
 	MemoryContextSwitchTo(source->scan_memory);
 	if (source->looked_at)
 		outbox_log_merge_next(&source->merge);
-	source->looked_at = source->merge.at != NULL && source->budget-- > 0;
+	source->looked_at = !is_at_end(source) && source->budget-- > 0;
 	return source->looked_at;
 }
 
@@ -247,7 +254,7 @@ next(OutboxReplaySource *base, OutboxRow *row)
 		outbox_held_payload_to_utf8(row);
 		result = OUTBOX_SOURCE_ROW;
 	}
-	if (result == OUTBOX_SOURCE_LATER && source->merge.at == NULL)
+	if (result == OUTBOX_SOURCE_LATER && is_at_end(source))
 		result = OUTBOX_SOURCE_END;
 	MemoryContextSwitchTo(caller);
 	return result;
@@ -335,6 +342,12 @@ outbox_replay_log_skip(OutboxReplaySource *base, int64 position)
 	source->behind = position - 1;
 }
 
+void
+outbox_replay_log_limit(OutboxReplaySource *base, int64 position)
+{
+	((LogSource *) base)->limit = position;
+}
+
 static void
 close_source(OutboxReplaySource *base)
 {
@@ -366,6 +379,7 @@ outbox_replay_log_open(const OutboxReplayJob *job, OutboxDatabase *database, con
 	if (source->one_aggregate)
 		source->agg_hash = outbox_append_hash(job->aggregate_type, job->aggregate_id);
 	source->behind = Max(behind, job->from_position - 1);
+	source->limit = PG_INT64_MAX;
 	MemoryContextSwitchTo(caller);
 	return &source->base;
 }

@@ -26,6 +26,9 @@ extern OutboxReplaySource *outbox_replay_log_open(const OutboxReplayJob *job, Ou
 												  const OutboxEnvelope *envelope, int64 behind);
 extern bool outbox_replay_log_count(OutboxReplaySource *source, int64 *count);
 
+/* The source ends after this position, and goes on when the limit is raised. */
+extern void outbox_replay_log_limit(OutboxReplaySource *source, int64 position);
+
 /* A row of the log, and what is recorded of its publication. */
 typedef struct OutboxLogVisit
 {
@@ -42,6 +45,31 @@ typedef struct OutboxLogVisit
 extern bool outbox_replay_log_visit(OutboxReplaySource *source, bool gentle, void (*visit)(OutboxLogVisit *event, void *arg), void *arg);
 extern void outbox_replay_log_skip(OutboxReplaySource *source, int64 position);
 
+/* replay_takeover.c: the events behind a position. Call it outside of a transaction. The job must outlast the source. */
+extern OutboxReplaySource *outbox_replay_takeover_open(const OutboxReplayJob *job, OutboxDatabase *database,
+													   const OutboxEnvelope *envelope, int64 behind);
+
+/* replay_pages.c: a part of the events that other sidecars have published, and that the log lacks */
+typedef struct OutboxReplayPage
+{
+	MemoryContext memory; /* holds the rows until the next page is read */
+	OutboxRow *rows; /* in the order of their positions */
+	int count;
+	int64 reached; /* the next page begins after this position */
+	bool must_be_whole; /* it is an error if the source has trimmed events after that position */
+} OutboxReplayPage;
+
+/*
+ * These read the next page, or count the next events. Call them outside of a transaction. If the source cannot be read,
+ * the first returns false, and neither moves on. They raise an error if it refuses.
+ */
+extern bool outbox_replay_page_read(const OutboxReplayJob *job, OutboxReplayPage *page);
+extern void outbox_replay_page_count(const OutboxReplayJob *job, int64 *reached, int64 *count);
+
+/* Returns why the source cannot be read, or NULL. */
+extern const char *outbox_replay_page_trouble(void);
+extern void outbox_replay_page_disconnect(void);
+
 /* replay_sql.c */
 extern OutboxReplaySource *outbox_replay_sql_open(const OutboxReplayJob *job, int64 behind, int64 *count);
 
@@ -52,6 +80,7 @@ extern OutboxReplaySource *outbox_replay_outside_open(const OutboxReplayJob *job
 
 /* replay_erased.c */
 extern bool outbox_replay_load_erasures(const OutboxReplayJob *job, OutboxDatabase *database);
+extern void outbox_replay_outdate_erasures(void);
 extern bool outbox_replay_is_erased(uint64 aggregate, int64 position, int64 created_at);
 
 /* replay_row.c */

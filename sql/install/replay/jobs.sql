@@ -36,7 +36,9 @@ CREATE TABLE outbox.replay_job (
     ranges           bigint[],                      -- the generations that the log had when the replay was asked for
     stored           text,                          -- for each stream: events, first sequence, its time, name
     not_due          bigint      NOT NULL DEFAULT 0,
-    note             text
+    note             text,
+    takeover_position  bigint,                      -- the source gives what the log lacks up to this position,
+    takeover_from_time timestamptz                  -- from this time on
 );
 COMMENT ON TABLE outbox.replay_job IS 'replays that were asked for; read it through outbox.replays and outbox.replay_progress';
 

@@ -1,0 +1,152 @@
+-- ------------------------------------------------ replays across takeovers
+-- The sidecar's half. The source's half is sql/source/55-replay.sql, and src/replay/README.md explains both.
+
+-- "wanted" is horizon, survey or events. The request names no protocol, so a kit before 1.8.0 refuses it.
+CREATE FUNCTION outbox.takeover_request(
+    job outbox.replay_job, wanted text, after bigint, OUT conninfo text, OUT request jsonb)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    bridge outbox.bridge_source := (SELECT b FROM outbox.bridge_source b);
+BEGIN
+    -- outbox.health() knows the words "start a new replay".
+    IF bridge IS NULL THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the bridge was removed, and the replay needs its source';
+    ELSIF job.state = 'running' AND bridge.rewound_at > job.requested_at THEN
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = 'the source was set back during the replay; start a new replay when the sidecar has caught up';
+    END IF;
+    IF wanted = 'survey'
+        AND (job.subject IS NOT NULL OR (SELECT min(l.position) FROM outbox.log l) <= job.takeover_position) THEN
+        wanted := 'details';
+    END IF;
+    conninfo := bridge.conninfo;
+    request := jsonb_strip_nulls(jsonb_build_object(
+        'replay', wanted, 'source', bridge.progress->'source', 'receipt', bridge.progress#>'{receipt, id}',
+        'after', after, 'up_to', job.takeover_position, 'from_time', job.takeover_from_time, 'to_time', job.to_time,
+        'aggregate_type', encode(convert_to(job.aggregate_type, 'UTF8'), 'hex'),
+        'aggregate_id', encode(convert_to(job.aggregate_id, 'UTF8'), 'hex'),
+        'event_type', encode(convert_to(job.event_type, 'UTF8'), 'hex')));
+END $$;
+COMMENT ON FUNCTION outbox.takeover_request IS 'what a replay asks the source about the events after a position';
+
+-- After a crash, the source can have another position for an event than the log. An id alone may have been used twice.
+CREATE FUNCTION outbox.is_logged(event_id uuid, occurred_at timestamptz, "position" bigint, up_to bigint)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
+SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM (SELECT e.position, e.occurred_at FROM outbox.log e WHERE e.event_id = $1 OFFSET 0) l
+        WHERE (l.occurred_at = $2 OR l.position = $3) AND l.position <= up_to
+          AND coalesce((SELECT d.state = 'd' FROM outbox.delivery d WHERE d.position = l.position),
+                       outbox.settled_at(l.position) IS NOT NULL));
+END $$;
+COMMENT ON FUNCTION outbox.is_logged IS
+'whether the log has this event of the source as published, at a position up to the last argument';
+
+CREATE FUNCTION outbox.takeover_counts(job outbox.replay_job, answer jsonb)
+RETURNS TABLE (event_type text, events bigint, bytes bigint, first_position bigint, last_position bigint,
+               first_time timestamptz, last_time timestamptz)
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT outbox.from_hex(g.event_type), sum(g.events)::bigint, sum(g.bytes)::bigint,
+           min(g.first_position), max(g.last_position), min(g.first_time), max(g.last_time)
+    FROM jsonb_to_recordset(answer->'groups') g (
+        event_type text, events bigint, bytes bigint, first_position bigint, last_position bigint,
+        first_time timestamptz, last_time timestamptz,
+        event_id uuid, occurred_at timestamptz, aggregate_type text, aggregate_id text, subject text)
+    WHERE CASE
+        WHEN g.event_id IS NULL THEN true
+        WHEN job.subject IS NOT NULL AND outbox.subject_matches(job.subject, outbox.subject_of(
+            outbox.from_hex(g.aggregate_type), outbox.from_hex(g.aggregate_id), outbox.from_hex(g.event_type),
+            outbox.from_hex(g.subject))) IS NOT TRUE THEN false
+        ELSE NOT outbox.is_logged(g.event_id, g.occurred_at, g.first_position, job.takeover_position) END
+    GROUP BY 1
+$$;
+COMMENT ON FUNCTION outbox.takeover_counts IS
+'what a replay takes from the part of the source that an answer has counted, for each event type';
+
+-- A dry run is a statement of its caller, so the caller's transaction stays open while the source counts.
+CREATE FUNCTION outbox.takeover_survey(job outbox.replay_job)
+RETURNS TABLE (event_type text, events bigint, bytes bigint, first_position bigint, last_position bigint,
+               first_time timestamptz, last_time timestamptz)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    answer jsonb := '{"reached": 0}';
+BEGIN
+    WHILE (answer->'reached')::bigint < job.takeover_position LOOP
+        SELECT outbox.ask_source(r.conninfo, r.request::text) INTO answer
+        FROM outbox.takeover_request(job, 'survey', (answer->'reached')::bigint) r;
+        RETURN QUERY SELECT * FROM outbox.takeover_counts(job, answer);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.takeover_survey IS
+'what a replay would take from the source, in any number of rows for each event type';
+
+CREATE FUNCTION outbox.survey_with_takeovers(job outbox.replay_job)
+RETURNS TABLE (event_type text, events bigint, bytes bigint, first_position bigint, last_position bigint,
+               first_time timestamptz, last_time timestamptz)
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT s.event_type, coalesce(sum(s.events), 0)::bigint, coalesce(sum(s.bytes), 0)::bigint,
+           min(s.first_position), max(s.last_position), min(s.first_time), max(s.last_time)
+    FROM (SELECT * FROM outbox.replay_survey(job) l WHERE l.event_type IS NOT NULL
+          UNION ALL
+          SELECT * FROM outbox.takeover_survey(job)) s
+    GROUP BY GROUPING SETS ((), (s.event_type))
+    ORDER BY grouping(s.event_type) DESC, s.event_type
+$$;
+COMMENT ON FUNCTION outbox.survey_with_takeovers IS 'outbox.replay_survey() for a replay that also reads the source';
+
+-- "whole_from" is infinity if the source cannot be asked. "lack" says why it is not -infinity.
+CREATE FUNCTION outbox.ask_horizon(job outbox.replay_job, OUT whole_from timestamptz, OUT lack text)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    state text := (SELECT b.state FROM outbox.bridge_status b);
+    horizon jsonb;
+BEGIN
+    whole_from := 'infinity';
+    IF (state IN ('active', 'waiting')) IS NOT TRUE THEN
+        lack := format('The source cannot be asked for them, because the bridge is %s.', coalesce(state, 'removed'));
+        RETURN;
+    END IF;
+    SELECT outbox.ask_source(r.conninfo, r.request::text) INTO horizon FROM outbox.takeover_request(job, 'horizon', 0) r;
+    whole_from := coalesce((horizon->>'up_to')::timestamptz + interval '1 us', '-infinity');
+    lack := format(CASE horizon->>'cause'
+        WHEN 'trimmed' THEN 'The source has removed events from up to %s, and removes more as they grow old.'
+        WHEN 'older kit' THEN 'The source has no ce-sequence for events from before its kit was updated at %s.'
+        ELSE 'The source has no ce-sequence for events up to %s, because a sidecar before 1.8.0 published them.' END,
+        (horizon->>'up_to')::timestamptz);
+EXCEPTION WHEN connection_exception THEN
+    lack := format('The source cannot be asked for them: %s.', rtrim(SQLERRM, '.'));
+END $$;
+COMMENT ON FUNCTION outbox.ask_horizon IS 'the first time from which the source can replay all published events';
+
+-- Where the source cannot serve the range whole, the takeover is reported as for a verify. If that is only a warning,
+-- the job takes what the source has from the time on from which it is whole, so no aggregate gets a hole.
+CREATE FUNCTION outbox.plan_takeovers(INOUT job outbox.replay_job, only_warn boolean)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    gap outbox.bridge_gap;
+    horizon record;
+BEGIN
+    PERFORM outbox.check_own_turn(NULL, job.to_time, only_warn);
+    gap := outbox.takeover_within(NULL, NULL, job.from_time, job.to_time, job.has_start);
+    IF gap IS NULL THEN
+        RETURN;
+    END IF;
+    horizon := outbox.ask_horizon(job);
+    IF horizon.whole_from > job.from_time THEN
+        PERFORM outbox.report_takeover(gap, job.has_start, only_warn, horizon.lack,
+                                       least(horizon.whole_from, gap.ended_at + interval '1 us'));
+    END IF;
+    IF horizon.whole_from <= gap.ended_at THEN
+        job.takeover_position := (SELECT max(g.up_to) FROM outbox.bridge_gap g);
+        job.takeover_from_time := greatest(job.from_time, horizon.whole_from);
+        job.from_position := 1;
+        job.to_position := greatest(job.to_position, job.takeover_position);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.plan_takeovers IS
+'part of outbox.replay(): lets a replay of the log take from the source what other sidecars have published';
+
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'owner', 'ALL', unnest('{takeover_request, is_logged, takeover_counts, takeover_survey, survey_with_takeovers,
+                                ask_horizon, plan_takeovers}'::name[]), '1.8.0';
