@@ -178,17 +178,6 @@ read_text(int at, OutboxSourceColumn column, int encoding)
 	return converted != NULL && converted == value ? pstrdup(value) : converted;
 }
 
-/* jsonb sorts its keys by their bytes, and the sidecar that published the event had them in UTF-8. */
-static char *
-read_headers(int at, int encoding)
-{
-	char *headers = read_text(at, SOURCE_HEADERS, encoding);
-
-	if (headers == NULL || encoding == PG_UTF8)
-		return headers;
-	return DatumGetCString(DirectFunctionCall1(jsonb_out, DirectFunctionCall1(jsonb_in, CStringGetDatum(headers))));
-}
-
 /* As in the log, only a text is converted. */
 static void
 read_payload(int at, int encoding, OutboxRow *row)
@@ -227,7 +216,7 @@ read_event(int at, int encoding, OutboxRow *row)
 		.subject = read_text(at, SOURCE_SUBJECT, encoding),
 		.content_type = read_text(at, SOURCE_CONTENT_TYPE, encoding),
 		.dataschema = read_text(at, SOURCE_DATASCHEMA, encoding),
-		.headers = read_headers(at, encoding),
+		.headers = read_text(at, SOURCE_HEADERS, encoding),
 	};
 	if (!read_fixed(at, SOURCE_EVENT_ID, row->event_id.data, UUID_LEN) || row->aggregate_type == NULL || row->aggregate_id == NULL ||
 		row->event_type == NULL)

@@ -1,4 +1,5 @@
-# A sidecar's log lacks what other sidecars have published. A replay or a verify is complete, or says that it is not.
+# A sidecar's log lacks what other sidecars have published. What reads only that log is complete, or says that it is
+# not. replay_from_source.pl has the replays that also read the source.
 
 use strict;
 use warnings;
@@ -44,8 +45,8 @@ $first->stop;
 publish(qw(c d));
 my $meanwhile = on($second, 'SELECT now()');
 like(messages($second, 'verify()'), qr/WARNING: .*other sidecars/, 'a successor says that its log begins late');
-is(state_of($second, "replay($target)"), '00000', 'it replays what it has');
-is(state_of($second, "replay($target, from_time => 'yesterday')"), 'P0002', 'but not from before its time');
+is(state_of($second, "replay($target, to_position => 9e18::bigint)"), '00000', 'it replays the positions that it has');
+is(state_of($second, "replay($target, from_position => 1)"), 'P0002', 'but none from before its time');
 
 $first->start;
 wait_bridge($first, 'postgres', q{state = 'waiting'}) or die 'no spare';
@@ -56,9 +57,9 @@ on($first, q{SELECT outbox.enqueue('note', '1', 'own', '{}')});
 $second->stop;
 publish(qw(e f g));
 is(state_of($first, $_), 'P0002', "$_ is refused after another sidecar has worked")
-  foreach "replay($target)", 'verify()', 'verify(repair => true)', "replay($target, from_position => 2)";
-is(state_of($first, "replay($target, to_time => '$meanwhile')"), 'P0002', 'so is a time that ends in the gap');
-like(messages($first, 'replay()'), qr/WARNING: .*other sidecars/, 'a dry run warns');
+  foreach 'verify()', 'verify(repair => true)', "replay($target, from_position => 2)";
+is(state_of($first, "check_takeovers(NULL, NULL, NULL, '$meanwhile', false)"), 'P0002', 'so is a time in the gap');
+like(messages($first, 'replay(from_position => 2)'), qr/WARNING: .*other sidecars/, 'a dry run warns');
 command_fails_like(\@command, qr/other sidecars/, 'outbox-replay notices the gap too');
 
 my ($after) = messages($first, 'verify()') =~ /from_position => (\d+)/ or die 'no hint';
