@@ -41,23 +41,28 @@ COMMENT ON FUNCTION outbox.source_published IS
 'the events that were published with these positions, match a filter, and are not erased';
 
 -- Only the sidecar can tell an event's subject, and whether its log has the event. If it must, it asks for details,
--- and then each event is a group of its own.
+-- and then each event is a group of its own, without a last position and time. jsonb would cost several times as much.
 CREATE OR REPLACE FUNCTION outbox.source_survey(filter jsonb, after bigint, up_to bigint, has_details boolean)
-RETURNS jsonb LANGUAGE plpgsql AS $$
+RETURNS json LANGUAGE plpgsql AS $$
 BEGIN
+    IF has_details THEN
+        RETURN (
+            SELECT json_agg(g)
+            FROM (SELECT encode(convert_to(p.event_type, 'UTF8'), 'hex') AS event_type, 1 AS events,
+                         octet_length(p.payload) AS bytes, p.sequence AS first_position, p.created_at AS first_time,
+                         p.event_id, p.occurred_at,
+                         encode(convert_to(p.aggregate_type, 'UTF8'), 'hex') AS aggregate_type,
+                         encode(convert_to(p.aggregate_id, 'UTF8'), 'hex') AS aggregate_id,
+                         encode(convert_to(p.subject, 'UTF8'), 'hex') AS subject
+                  FROM outbox.source_published(filter, after, up_to) p) g);
+    END IF;
     RETURN (
-        SELECT jsonb_agg(to_jsonb(g) - 'details' || coalesce(g.details, '{}'))
-        FROM (SELECT encode(convert_to(p.event_type, 'UTF8'), 'hex') AS event_type,
-                     CASE WHEN has_details THEN jsonb_build_object(
-                         'event_id', p.event_id, 'occurred_at', p.occurred_at,
-                         'aggregate_type', encode(convert_to(p.aggregate_type, 'UTF8'), 'hex'),
-                         'aggregate_id', encode(convert_to(p.aggregate_id, 'UTF8'), 'hex'),
-                         'subject', encode(convert_to(p.subject, 'UTF8'), 'hex')) END AS details,
-                     count(*) AS events, sum(octet_length(p.payload)) AS bytes,
-                     min(p.sequence) AS first_position, max(p.sequence) AS last_position,
-                     min(p.created_at) AS first_time, max(p.created_at) AS last_time
+        SELECT json_agg(g)
+        FROM (SELECT encode(convert_to(p.event_type, 'UTF8'), 'hex') AS event_type, count(*) AS events,
+                     sum(octet_length(p.payload)) AS bytes, min(p.sequence) AS first_position,
+                     max(p.sequence) AS last_position, min(p.created_at) AS first_time, max(p.created_at) AS last_time
               FROM outbox.source_published(filter, after, up_to) p
-              GROUP BY p.event_type, 2) g);
+              GROUP BY p.event_type) g);
 END $$;
 COMMENT ON FUNCTION outbox.source_survey IS
 'part of outbox.source_read(): counts the events of a replay among these positions, for each event type';
@@ -138,8 +143,8 @@ BEGIN
         SELECT * INTO after, reached FROM outbox.source_next_blocks(
             from_time, CASE wanted WHEN 'survey' THEN 20 WHEN 'details' THEN 5 ELSE 1 END,
             asked_after, (request->>'up_to')::bigint);
-        answer := jsonb_strip_nulls(jsonb_build_object('reached', reached, 'groups', CASE
-            WHEN wanted <> 'events' THEN outbox.source_survey(request, after, reached, wanted = 'details') END));
+        answer := json_build_object('reached', reached, 'groups', CASE
+            WHEN wanted <> 'events' THEN outbox.source_survey(request, after, reached, wanted = 'details') END);
         RETURN NEXT;
     END IF;
     IF wanted = 'events' THEN

@@ -12,6 +12,7 @@
 #include "catalog/pg_type.h"
 #include "executor/spi.h"
 #include "port/pg_bswap.h"
+#include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/memutils.h"
 
@@ -101,14 +102,22 @@ fail_for_format(void)
 			 errhint("Run outbox-source.sql on the source again.")));
 }
 
-/* Returns the position that the source's answer has reached, which lies after the given one. Inside SPI. */
-static int64
-reached_after(int64 after)
+/* Returns the source's answer as jsonb. Inside a transaction. */
+static Datum
+parse_answer(void)
 {
-	Oid type = TEXTOID;
 	Datum answer = outbox_text_datum(outbox_source_value(0, SOURCE_ANSWER));
 
-	outbox_spi_read("SELECT ($1::jsonb->'reached')::bigint", 1, &type, &answer);
+	return DirectFunctionCall1(jsonb_in, CStringGetDatum(TextDatumGetCString(answer)));
+}
+
+/* Returns the position that an answer has reached, which lies after the given one. Inside SPI. */
+static int64
+reached_after(Datum answer, int64 after)
+{
+	Oid type = JSONBOID;
+
+	outbox_spi_read("SELECT ($1->'reached')::bigint", 1, &type, &answer);
 
 	int64 reached = DatumGetInt64(outbox_spi_result(1, Int64GetDatum(0)));
 
@@ -129,13 +138,13 @@ outbox_replay_page_count(const OutboxReplayJob *job, int64 *reached, int64 *coun
 	{
 		outbox_replay_begin();
 
-		Oid types[] = {UUIDOID, TEXTOID};
-		Datum values[] = {UUIDPGetDatum(&job->batch_id), outbox_text_datum(outbox_source_value(0, SOURCE_ANSWER))};
+		Oid types[] = {UUIDOID, JSONBOID};
+		Datum values[] = {UUIDPGetDatum(&job->batch_id), parse_answer()};
 
-		outbox_spi_run("SELECT sum(c.events)::bigint FROM outbox.replay_job j, outbox.takeover_counts(j, $2::jsonb) c WHERE j.batch_id = $1",
+		outbox_spi_run("SELECT sum(c.events)::bigint FROM outbox.replay_job j, outbox.takeover_counts(j, $2) c WHERE j.batch_id = $1",
 					   lengthof(types), types, values);
 		*count += DatumGetInt64(outbox_spi_result(1, Int64GetDatum(0)));
-		*reached = reached_after(*reached);
+		*reached = reached_after(values[1], *reached);
 		outbox_replay_end();
 	}
 	MemoryContextSwitchTo(caller);
@@ -229,26 +238,29 @@ static void
 leave_out_logged(const OutboxReplayJob *job, OutboxReplayPage *page)
 {
 	int64 oldest = outbox_database_query("SELECT min(l.position) FROM outbox.log l");
-	Oid types[] = {UUIDOID, TIMESTAMPTZOID, INT8OID, INT8OID};
-	int kept = 0;
 
-	if (oldest == 0 || oldest > job->takeover_position)
+	if (page->count == 0 || oldest == 0 || oldest > job->takeover_position)
 		return;
 
-	SPIPlanPtr plan = SPI_prepare("SELECT WHERE outbox.is_logged($1, $2, $3, $4)", lengthof(types), types);
+	ArrayBuildState *ids = NULL;
+	ArrayBuildState *times = NULL;
+	ArrayBuildState *positions = NULL;
 
 	for (const OutboxRow *row = page->rows; row < page->rows + page->count; row++)
 	{
-		Datum values[] = {PointerGetDatum(row->event_id.data), TimestampTzGetDatum(row->occurred_at - outbox_unix_us(0)),
-						  Int64GetDatum(row->position), Int64GetDatum(job->takeover_position)};
-
-		if (SPI_execute_plan(plan, values, NULL, false, 0) != SPI_OK_SELECT)
-			elog(ERROR, "could not call outbox.is_logged()");
-		if (SPI_processed == 0)
-			page->rows[kept++] = *row;
-		SPI_freetuptable(SPI_tuptable);
+		ids = accumArrayResult(ids, PointerGetDatum(row->event_id.data), false, UUIDOID, page->memory);
+		times = accumArrayResult(times, TimestampTzGetDatum(row->occurred_at - outbox_unix_us(0)), false, TIMESTAMPTZOID, page->memory);
+		positions = accumArrayResult(positions, Int64GetDatum(row->position), false, INT8OID, page->memory);
 	}
-	page->count = kept;
+
+	Oid types[] = {UUIDARRAYOID, TIMESTAMPTZARRAYOID, INT8ARRAYOID, INT8OID};
+	Datum values[] = {makeArrayResult(ids, page->memory), makeArrayResult(times, page->memory), makeArrayResult(positions, page->memory),
+					  Int64GetDatum(job->takeover_position)};
+
+	outbox_spi_run("SELECT outbox.not_logged($1, $2, $3, $4)", lengthof(types), types, values);
+	page->count = (int) SPI_processed;
+	for (int i = 0; i < page->count; i++)
+		page->rows[i] = page->rows[DatumGetInt64(outbox_spi_value(i, 1)) - 1];
 }
 
 /* A page that has events may have ended at its limit in bytes, so the next one begins after its last event. */
@@ -259,7 +271,7 @@ take_page(const OutboxReplayJob *job, OutboxReplayPage *page)
 	int64 after = page->reached;
 
 	outbox_replay_begin();
-	page->reached = reached_after(after);
+	page->reached = reached_after(parse_answer(), after);
 	MemoryContextSwitchTo(page->memory);
 	page->rows = palloc(outbox_source_rows() * sizeof(OutboxRow));
 	for (int at = 1; at < outbox_source_rows(); at++)

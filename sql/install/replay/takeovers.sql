@@ -30,26 +30,40 @@ END $$;
 COMMENT ON FUNCTION outbox.takeover_request IS 'what a replay asks the source about the events after a position';
 
 -- After a crash, the source can have another position for an event than the log. An id alone may have been used twice.
-CREATE FUNCTION outbox.is_logged(event_id uuid, occurred_at timestamptz, "position" bigint, up_to bigint)
-RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
-SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+-- This is inlined, so a query that asks for many events reads each part of the ledger once.
+CREATE FUNCTION outbox.logged_copy(event_id uuid, occurred_at timestamptz, "position" bigint, up_to bigint)
+RETURNS SETOF bigint LANGUAGE sql STABLE
+BEGIN ATOMIC
+    SELECT l.position
+    FROM (SELECT e.position, e.occurred_at FROM outbox.log e WHERE e.event_id = $1 OFFSET 0) l
+    WHERE (l.occurred_at = $2 OR l.position = $3) AND l.position <= up_to
+      AND coalesce((SELECT d.state = 'd' FROM outbox.delivery d WHERE d.position = l.position),
+                   outbox.settled_at(l.position) IS NOT NULL);
+END;
+COMMENT ON FUNCTION outbox.logged_copy IS
+'the position at which the log has this event of the source as published, if that is no higher than the last argument';
+
+CREATE FUNCTION outbox.not_logged(event_ids uuid[], times timestamptz[], positions bigint[], up_to bigint)
+RETURNS SETOF bigint LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
+SET jit = off AS $$
 BEGIN
-    RETURN EXISTS (
-        SELECT FROM (SELECT e.position, e.occurred_at FROM outbox.log e WHERE e.event_id = $1 OFFSET 0) l
-        WHERE (l.occurred_at = $2 OR l.position = $3) AND l.position <= up_to
-          AND coalesce((SELECT d.state = 'd' FROM outbox.delivery d WHERE d.position = l.position),
-                       outbox.settled_at(l.position) IS NOT NULL));
+    LOCK TABLE outbox.log IN ACCESS SHARE MODE;
+    RETURN QUERY
+        SELECT e.ordinality FROM unnest(event_ids, times, positions) WITH ORDINALITY e (id, at, position)
+        WHERE NOT EXISTS (SELECT FROM outbox.logged_copy(e.id, e.at, e.position, up_to))
+        ORDER BY e.ordinality;
 END $$;
-COMMENT ON FUNCTION outbox.is_logged IS
-'whether the log has this event of the source as published, at a position up to the last argument';
+COMMENT ON FUNCTION outbox.not_logged IS
+'for a replay''s worker: the indexes of the events of a page that the log lacks';
 
 CREATE FUNCTION outbox.takeover_counts(job outbox.replay_job, answer jsonb)
 RETURNS TABLE (event_type text, events bigint, bytes bigint, first_position bigint, last_position bigint,
                first_time timestamptz, last_time timestamptz)
-LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
     SELECT outbox.from_hex(g.event_type), sum(g.events)::bigint, sum(g.bytes)::bigint,
-           min(g.first_position), max(g.last_position), min(g.first_time), max(g.last_time)
-    FROM jsonb_to_recordset(answer->'groups') g (
+           min(g.first_position), max(coalesce(g.last_position, g.first_position)),
+           min(g.first_time), max(coalesce(g.last_time, g.first_time))
+    FROM jsonb_to_recordset(nullif(answer->'groups', 'null')) g (
         event_type text, events bigint, bytes bigint, first_position bigint, last_position bigint,
         first_time timestamptz, last_time timestamptz,
         event_id uuid, occurred_at timestamptz, aggregate_type text, aggregate_id text, subject text)
@@ -58,7 +72,8 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
         WHEN job.subject IS NOT NULL AND outbox.subject_matches(job.subject, outbox.subject_of(
             outbox.from_hex(g.aggregate_type), outbox.from_hex(g.aggregate_id), outbox.from_hex(g.event_type),
             outbox.from_hex(g.subject))) IS NOT TRUE THEN false
-        ELSE NOT outbox.is_logged(g.event_id, g.occurred_at, g.first_position, job.takeover_position) END
+        ELSE NOT EXISTS (
+            SELECT FROM outbox.logged_copy(g.event_id, g.occurred_at, g.first_position, job.takeover_position)) END
     GROUP BY 1
 $$;
 COMMENT ON FUNCTION outbox.takeover_counts IS
@@ -84,7 +99,7 @@ COMMENT ON FUNCTION outbox.takeover_survey IS
 CREATE FUNCTION outbox.survey_with_takeovers(job outbox.replay_job)
 RETURNS TABLE (event_type text, events bigint, bytes bigint, first_position bigint, last_position bigint,
                first_time timestamptz, last_time timestamptz)
-LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     SELECT s.event_type, coalesce(sum(s.events), 0)::bigint, coalesce(sum(s.bytes), 0)::bigint,
            min(s.first_position), max(s.last_position), min(s.first_time), max(s.last_time)
     FROM (SELECT * FROM outbox.replay_survey(job) l WHERE l.event_type IS NOT NULL
@@ -147,6 +162,16 @@ END $$;
 COMMENT ON FUNCTION outbox.plan_takeovers IS
 'part of outbox.replay(): lets a replay of the log take from the source what other sidecars have published';
 
+-- A job that hangs must not fill the source's disk, so the bridge only doubles "keep".
+CREATE FUNCTION outbox.replay_needs_source() RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM outbox.replay_job j
+                   WHERE j.position_reached < j.takeover_position AND j.state IN ('queued', 'running'));
+END $$;
+COMMENT ON FUNCTION outbox.replay_needs_source IS 'for the bridge''s worker: whether trimming should wait for a replay';
+
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{takeover_request, is_logged, takeover_counts, takeover_survey, survey_with_takeovers,
-                                ask_horizon, plan_takeovers}'::name[]), '1.8.0';
+SELECT 'owner', 'ALL', unnest('{takeover_request, logged_copy, not_logged, takeover_counts, takeover_survey,
+                                survey_with_takeovers, ask_horizon, plan_takeovers, replay_needs_source}'::name[]),
+    '1.8.0';

@@ -96,6 +96,7 @@ $writer->query_safe('BEGIN; LOCK outbox.source_version IN EXCLUSIVE MODE');
 $nats->thaw;
 wait_for_query($node, 'postgres',
 	q{SELECT publish_state = 'published' FROM outbox.events WHERE event_type = 'unreported'});
+on('CHECKPOINT');
 $first->stop('immediate');
 $source->safe_psql('shop', q{SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'sidecar'});
 $writer->quit;
@@ -108,7 +109,7 @@ take_over($second);
 wait_for_query($node, 'postgres', 'SELECT count(*) = 2 FROM outbox.dead_letters');
 on(q{SELECT outbox.redrive(event_type => 'redriven')});
 put($source, $_, 'second') foreach 1 .. 3;
-app(q{SELECT outbox.enqueue('gone', '2', 'erased_later', '{}'), outbox.enqueue('gone', '3', 'erased_by_other', '{}')});
+app(q{SELECT outbox.enqueue('gone', i::text, 'erased', '{}') FROM generate_series(2, 4) i});
 wait_finished($source, 2) or die 'not published';
 
 # ------------------------------------------------- a sidecar with an older log
@@ -151,6 +152,8 @@ is(on("SELECT events FROM outbox.replay(event_type => 'second', to_time => '$mid
 is(on(q{SELECT events FROM outbox.replay(event_type => U&'\20ac')}), 0, 'a name that the source cannot hold has none');
 is(on(q{SELECT of_type, events, bytes FROM outbox.replay(aggregate_type => 'file')}),
 	"|26|10600000\nlarge|25|10000000\nredriven|1|600000", 'a dry run has a row for each event type');
+is(on(q{SELECT * FROM outbox.replay(subject => 'outbox.order.>')}),
+	on(q{SELECT * FROM outbox.replay(aggregate_type => 'order')}), 'its rows are the same for an equal subject filter');
 
 my $request = on(q{
 	SELECT r.request || '{"bytes": 1000000}' FROM outbox.replay_job j, outbox.takeover_request(j, 'events', 1000) r
@@ -160,21 +163,35 @@ cmp_ok(source_sql($source, 'sidecar', "SELECT sum(length(payload)) FROM outbox.s
 
 # ---------------------------------------------------------------- interruptions
 
-# The job has read the event when the erasure comes, and the log has no event that the erasure could concern.
+# The job has read the events when the erasures come, and the log has no event that they could concern.
 my $id = start_replay($node, 'postgres', "from_time => '$middle', rate => 1, " . target());
 wait_for_query($node, 'postgres', "SELECT done > 0 FROM outbox.replays WHERE batch_id = '$id'");
 on('SELECT outbox.pause()');
-is(on("SELECT done < 5, total FROM outbox.replays WHERE batch_id = '$id'"), 't|6', 'a slow job knows its total');
+is(on("SELECT done < 5, total FROM outbox.replays WHERE batch_id = '$id'"), 't|7', 'a slow job knows its total');
 on(q{SELECT * FROM outbox.erase('gone', '2')});
-on('SELECT outbox.resume()');
+wait_bridge($node, 'postgres', 'saved') or die 'not saved';
+
+# Another sidecar works for a while, and the job's process stays.
+$source->safe_psql('shop', q{
+	CREATE ROLE other LOGIN IN ROLE sidecar;
+	ALTER ROLE sidecar NOLOGIN;
+	SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'sidecar'});
+end_lease($source);
+$second->start;
+$second->safe_psql('postgres', sprintf(q{SELECT outbox.bridge('%s', '1 day')}, source_conninfo($source, 'other')));
+wait_bridge($second, 'postgres', q{state = 'active' AND saved}) or die 'no takeover';
+$second->safe_psql('postgres', q{SELECT * FROM outbox.erase('gone', '4'); SELECT outbox.resume()});
+wait_bridge($second, 'postgres', 'saved') or die 'not saved';
+$second->stop;
+$source->safe_psql('shop', 'ALTER ROLE sidecar LOGIN');
 check_replay($id, [ grep { type_of($_) =~ /^(unreported|second|first_again)$/ } @all ],
-	'an event that is erased meanwhile is left out');
+	'events that this or another sidecar erases meanwhile are left out');
 
 my %is_known = map { $_->{msg_id} => 1 } @all;
 put($source, 1, 'third');
 wait_finished($source, 2) or die 'not published';
 on(q{SELECT outbox.enqueue('note', '2', 'local', '{}')});
-on('SELECT outbox.flush()');
+wait_for_query($node, 'postgres', q{SELECT publish_state = 'published' FROM outbox.events WHERE event_type = 'local'});
 push @all, grep { !$is_known{ $_->{msg_id} } } originals();
 replays('', \@all, 'all events, with those of the log');
 

@@ -1,0 +1,166 @@
+# A replay from the source is whole, or says that it is not and names the first time that would work.
+
+use strict;
+use warnings;
+
+use OutboxBridge;
+use OutboxReplay;
+use OutboxSource;
+use OutboxTest;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+my $nats = OutboxNats->start;
+my $source = new_source('source');
+my $node = new_cluster('sidecar', nats => $nats);
+my $replays = 0;
+
+sub on { return $node->safe_psql('postgres', $_[0]) }
+sub owner { return source_sql($source, 'owner', $_[0]) }
+sub publish { put($source, 1, $_) foreach @_; return wait_finished($source) || die 'not published' }
+sub outcome { return @{ (sqlstates($node, 'postgres', "SELECT outbox.replay($_[0] target_stream => 'OUTBOX')"))[0] } }
+sub warnings { return ($node->psql('postgres', "SELECT outbox.replay($_[0])"))[2] }
+
+sub start
+{
+	$replays++;
+	return start_replay($node, 'postgres', "$_[0] target_stream => 'R$replays', target_prefix => 'r$replays'");
+}
+
+sub replayed
+{
+	wait_replay($node, 'postgres', $_[0], 'done') or die 'not done';
+	return join(' ', map { attribute($_, 'type') } $nats->dump("R$replays"));
+}
+
+sub remove_sidecar
+{
+	wait_bridge($node, 'postgres', 'saved') or die 'not saved';
+	on('DROP EXTENSION outbox CASCADE; CREATE EXTENSION outbox');
+	wait_for_query($source, 'shop', q{SELECT count(*) = 0 FROM pg_stat_activity WHERE usename = 'sidecar'});
+	return end_lease($source);
+}
+
+sub start_sidecar
+{
+	bridge_to($node, 'postgres', $source, $_[0]);
+	return wait_bridge($node, 'postgres', q{state = 'active'}) || die 'no takeover';
+}
+
+# Makes the events so far, and the record of their positions, older.
+sub age
+{
+	my ($hours) = @_;
+
+	return owner(qq{
+		UPDATE outbox.source_event SET created_at = created_at - interval '$hours h';
+		UPDATE outbox.source_sent SET read_at = read_at - interval '$hours h';
+		UPDATE outbox.source_horizon SET up_to = up_to - interval '$hours h'});
+}
+
+# A new lease begins a new sweep.
+sub sweep
+{
+	my $began = on('SELECT now()');
+
+	on(q{UPDATE outbox.bridge_source SET progress = progress - 'sweep'});
+	$node->restart;
+	return wait_for_query($node, 'postgres',
+		"SELECT (progress#>>'{sweep, began}')::timestamptz > '$began' FROM outbox.bridge_source");
+}
+
+# ---------------------------------------------------------------- the record
+
+is(owner(q{
+	BEGIN;
+	INSERT INTO outbox.source_receipt (id, xid, at, sidecar, reserved, name, open)
+	SELECT i, '1', now(), gen_random_uuid(), 0, '', int8multirange(int8range(i * 10, i * 10 + 10))
+	FROM generate_series(1, 2) i;
+	SELECT outbox.source_finish('[
+		{"receipt": 1, "outcome": "published", "numbers": "{[10,20)}", "runs": [[10, 985, 10]]},
+		{"receipt": 2, "outcome": "published", "numbers": "{[20,28)}", "runs": [[20, 995, 8]]}]')
+	FROM generate_series(1, 2) \g /dev/null
+	SELECT count(*), max(cardinality(counts)) FROM outbox.source_sent WHERE lowest < 1000;
+	SELECT * FROM outbox.source_runs(0, 2000);
+	ROLLBACK}), "2|1\n10|28|975", 'runs that follow each other are joined, and a repeated report adds no event');
+
+# ------------------------------------------------------------------- trimming
+
+start_sidecar();
+publish(qw(a b));
+age(20);
+publish(qw(c d));
+remove_sidecar();
+start_sidecar();
+is(warnings(''), '', 'a source that has trimmed nothing serves all of its time');
+
+on('SELECT outbox.pause()');
+my $id = start(q{from_time => '2020-01-01',});
+age(10);
+sweep();
+is(owner('SELECT count(*) FROM outbox.source_event'), 4, 'trimming waits for a replay');
+on("SELECT outbox.replay_cancel('$id')");
+sweep();
+ok(wait_source($source, 'c d'), 'but not for a cancelled one');
+on("SELECT outbox.resume(), outbox.replay_resume('$id')");
+wait_replay($node, 'postgres', $id, 'stopped');
+like(on(q{SELECT detail || remedy FROM outbox.health() WHERE reason = 'replay_stopped'}),
+	qr/has removed events before they were sent.*Start a new replay/, 'which then stops');
+on("SELECT outbox.replay_cancel('$id')");
+
+start_sidecar('7 days');
+my ($state, $text) = outcome(q{from_time => now() - interval '2 days',});
+is($state, 'P0002', 'a trimmed range is refused, although keep is longer now');
+my ($time) = $text =~ /from_time => ('[^']+')/ or die "no time in: $text";
+is(replayed(start("from_time => $time,")), 'c d', 'the time in the hint works');
+is((outcome("from_time => timestamptz $time - interval '1 us',"))[0], 'P0002', 'and is the first that does');
+like(warnings(''), qr/WARNING: .*from_time => \Q$time/s, 'without a start, a replay warns and names that time');
+is(replayed(start('')), 'c d', 'and sends what the source has');
+
+# ------------------------------------------------------------------- a resend
+
+remove_sidecar();
+$nats->tool('delete', 'OUTBOX');
+owner('SELECT outbox.source_resend()');
+start_sidecar('7 days');
+publish('e');
+remove_sidecar();
+start_sidecar('7 days');
+$id = start("from_time => $time,");
+is(replayed($id), 'c d e', 'after outbox.source_resend(), each event comes once');
+is_deeply([ replay_problems($nats, "R$replays", $id, [ $nats->dump('OUTBOX') ], prefix => "r$replays.") ], [],
+	'with its new position');
+
+# ------------------------------------------------------------------ a restore
+
+my $dump = "$PostgreSQL::Test::Utils::tmp_check/shop.dump";
+$source->safe_psql('postgres', 'CREATE DATABASE restored OWNER owner');
+system_or_bail('pg_dump', '-Fc', '--no-sync', '-f', $dump, '-d', source_conninfo($source, 'owner'));
+system_or_bail('pg_restore', '--exit-on-error', '-d', source_conninfo($source, 'owner', 'restored'), $dump);
+source_sql($source, 'owner', q{SELECT outbox.source_confirm('OUTBOX')}, 'restored');
+publish('f');
+on('SELECT outbox.pause()');
+$id = start("from_time => $time,");
+on(sprintf(q{SELECT outbox.bridge('%s', '7 days')}, source_conninfo($source, 'sidecar', 'restored')));
+wait_bridge($node, 'postgres', q{state = 'active' AND rewound_at IS NOT NULL}) or die 'no alarm';
+on('SELECT outbox.resume()');
+wait_replay($node, 'postgres', $id, 'stopped');
+like(on("SELECT last_error FROM outbox.replays WHERE batch_id = '$id'"), qr/set back/,
+	'a job stops if its source is set back');
+is(replayed(start("from_time => $time,")), 'c d e f', 'a new one reads the restored source, and the log');
+
+# --------------------------------------------------------- without the source
+
+my $request = on(q{SELECT r.request FROM outbox.replay_job j, outbox.takeover_request(j, 'horizon', 0) r LIMIT 1});
+my $read = "SELECT outbox.source_read('$request')";
+is_deeply(
+	[ map { $_->[0] } sqlstates($source, 'restored', $read, "SELECT outbox.source_detach(); $read",
+		"UPDATE outbox.source_receipt SET id = id - 1000000; $read") ],
+	[qw(00000 55000 40001)], 'a detached copy refuses a replay, and a source that has lost receipts puts it off');
+on('SELECT outbox.unbridge()');
+($state, $text) = outcome("from_time => $time,");
+like("$state $text", qr/^P0002 .*bridge is removed/s, 'without a bridge, the range is refused');
+is((outcome(''))[0], '00000', 'and a replay of the log alone is not');
+
+check_no_crash($node);
+done_testing();
