@@ -8,24 +8,33 @@
 
 #include "tools/top/top.h"
 
+#define LISTED_COLUMNS \
+	"id, stream, durable, event_id, aggregate_type, aggregate_id, event_type, attempts, next_attempt_at"
+
 /*
  * Each kind of message has a limit of its own, so that none crowds out another.
  * A message that is only parked behind another one is listed if it is the first
  * of its aggregate, as after a discard.
+ *
+ * last_error checks the role's rights for each row that has an error, which is
+ * slow. So the searches that pass over such rows don't read that column.
  */
 static const char failing_query[] =
 	", listed AS ("
-	"   (SELECT p.*, 'parked' AS state FROM parked p WHERE NOT p.is_behind LIMIT 200)"
+	"   (SELECT " LISTED_COLUMNS ", 'parked' AS state, last_error, true AS has_error"
+	"    FROM parked WHERE NOT is_behind LIMIT 200)"
 	"   UNION ALL"
-	"   (SELECT p.*, 'parked' FROM ("
-	"        SELECT DISTINCT ON (stream, durable, aggregate_type, aggregate_id) *"
-	"        FROM (SELECT * FROM parked LIMIT " TOP_MOST_COUNTED_SQL ") p"
-	"        ORDER BY stream, durable, aggregate_type, aggregate_id, id) p"
-	"    WHERE p.is_behind LIMIT 200)"
+	"   (SELECT " LISTED_COLUMNS ", 'parked', 'an earlier message of its aggregate has failed', false"
+	"    FROM (SELECT DISTINCT ON (stream, durable, aggregate_type, aggregate_id) *"
+	"          FROM (SELECT " LISTED_COLUMNS ", is_behind FROM parked LIMIT " TOP_MOST_COUNTED_SQL ") p"
+	"          ORDER BY stream, durable, aggregate_type, aggregate_id, id) p"
+	"    WHERE is_behind LIMIT 200)"
 	"   UNION ALL"
-	"   (SELECT f.*, 'failing' FROM failing f WHERE f.error_code IS NOT NULL LIMIT 200)"
+	"   (SELECT " LISTED_COLUMNS ", 'failing', last_error, true FROM failing WHERE error_code IS NOT NULL LIMIT 200)"
 	"   UNION ALL"
-	"   (SELECT f.*, 'waiting' FROM failing f WHERE f.error_code IS NULL LIMIT 200)"
+	"   (SELECT " LISTED_COLUMNS ", 'waiting', NULL, false"
+	"    FROM (SELECT " LISTED_COLUMNS ", error_code FROM failing LIMIT " TOP_MOST_COUNTED_SQL ") f"
+	"    WHERE error_code IS NULL LIMIT 200)"
 	" ), owners AS MATERIALIZED ("
 	"   SELECT s.stream, s.durable, s.run_as, EXISTS ("
 	"       SELECT FROM pg_roles r WHERE r.rolname = s.run_as AND pg_has_role(r.oid, 'USAGE')) AS is_own"
@@ -33,7 +42,7 @@ static const char failing_query[] =
 	" )"
 	" SELECT stream || '/' || durable AS subscription, event_id, aggregate_type, aggregate_id, event_type, attempts,"
 	"   state, extract(epoch FROM next_attempt_at - clock_timestamp()) AS next_attempt_in, last_error, id,"
-	"   stream, durable, run_as, is_own, error_code IS NOT NULL AND NOT is_behind AS has_error"
+	"   stream, durable, run_as, is_own, has_error"
 	" FROM listed LEFT JOIN owners USING (stream, durable)";
 
 const TopView top_views[TOP_VIEWS] = {

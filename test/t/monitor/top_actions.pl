@@ -111,6 +111,29 @@ foreach my $role (qw(app operator))
 	is(states(), 'b/1 b/2 c/1', 'so none is parked');
 }
 
+note 'messages that name no aggregate';
+failing(qw(a/1 a/2 b/1));
+sql('UPDATE outbox.queued_message SET message.aggregate_type = NULL');
+park($_) foreach qw(a/1 b/1);
+choose($a1, 'parked');
+press('D', words($a1, 'Any messages behind it stay parked'), 'D does not guess which messages are behind it');
+press('y', words("Discarded event $a1.", 'SUBSCRIPTION'), 'and offers no retry');
+is(states(), 'a/2! b/1!', 'so the others stay parked');
+
+note 'a queue with partitions';
+sql(q{SELECT outbox.unsubscribe('OUTBOX', 'billing', forget => true)});
+app(q{SELECT outbox.subscribe_queue('PARTS', 'billing', partitions => 2, max_attempts => 1)});
+put(qw(a/1 b/1));
+sql(q{UPDATE outbox.queued_message SET subscription = (SELECT id FROM outbox.subscription WHERE stream = 'PARTS_1')
+	WHERE event_id = id_of('b/1')});
+give_back($_, 1, q{'no'}) foreach split(' ', receive());
+shows(qr{^PARTS_1/bill}m, 'a message of the second partition');
+choose($b1, 'parked');
+press('R', words($b1, 'retry all 2 parked'), 'R counts those of all partitions');
+press('a', qr/Retry all 2/, 'a asks');
+press('y', qr/2 messages will be tried again/, 'and y retries them');
+sql(q{SELECT outbox.unsubscribe('PARTS', 'billing', forget => true)});
+
 note 'a colleague acts between the question and the y';
 foreach my $case (
 	[ 'D', 'parked', on_parked('discard_parked', 'a/1'), 'a/2! b/1! c/1~' ],
@@ -339,7 +362,19 @@ press('y', qr/Nothing was changed/, 'while a colleague redrives it');
 $colleague->quit;
 is(on_relay($discards), 1, 'so the event, which is pending again, is not given up');
 
-close_top();
+note 'a commit without an answer';
 $holder->quit;
+failing('a/1');
+$node->append_conf('postgresql.conf', "synchronous_standby_names = 'absent'\nsynchronous_commit = local");
+sql('ALTER ROLE app SET synchronous_commit = on');
+$node->restart;
+open_top($node, qw(app -v failing));
+press('P', qr/Park this message/, 'P asks');
+press('y', qr/Waiting for the server/, 'the commit waits for a standby');
+wait_for_query($node, 'postgres',
+	q{SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app' AND wait_event = 'SyncRep'});
+shows(words('It is not known whether this took effect'), 'the screen claims neither outcome');
+
+close_top();
 check_no_crash($node);
 done_testing();
