@@ -84,7 +84,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "events of database {{ $labels.datname }} for stream {{ $labels.stream }} became dead letters"
-          description: "SELECT * FROM outbox.dead_letters there lists them, and SELECT outbox.redrive() sends them again."
+          description: >-
+            outbox-top --view dead lists them there, and its key R sends one again.
+            In SQL, outbox.dead_letters lists them, and SELECT outbox.redrive() sends them all again.
       - alert: OutboxNoMetrics
         # Either nothing reports, or no primary or active sidecar does for a database that had one within the last day.
         expr: >-
