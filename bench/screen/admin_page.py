@@ -14,10 +14,12 @@ REQUESTS = 9
 
 def main(rows: int) -> None:
     import_module("django").setup()
-    import_module("django.core.management").call_command("migrate", verbosity=0)
+    management = import_module("django.core.management")
+    management.call_command("migrate", verbosity=0)
     import_module("django.test.utils").setup_test_environment()
     users = import_module("django.contrib.auth").get_user_model().objects
-    user, _ = users.get_or_create(username="bench", is_staff=True, is_superuser=True)
+    user, _ = users.get_or_create(
+        username="bench", is_staff=True, is_superuser=True)
     client = import_module("django.test").Client()
     client.force_login(user)
     times = []
