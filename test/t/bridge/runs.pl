@@ -201,23 +201,28 @@ sidecar_keeps('the first one gets back what is still unfinished', qw(reused dead
 is(on(q{SELECT count(*) FROM outbox.events WHERE event_type = 'held'}), 0, 'it has dropped each event of those runs');
 is(on(q{SELECT count(*) FROM outbox.dead_letters}), 13, 'and has the dead letters again');
 
-# The size of a report
-my $report = q{SELECT is_whole, (SELECT sum((o->'count')::integer) || '|' || sum(jsonb_array_length(o->'runs'))
-	FROM jsonb_array_elements(report->'outcomes') o) FROM outbox.bridge_report(false)};
-
+# Returns whether the report on these rows is whole, and its outcome with the numbers of events and of runs.
 sub report_of
 {
 	my ($rows) = @_;
 
-	return on("BEGIN; LOCK outbox.bridge_event; DELETE FROM outbox.bridge_event;
-		INSERT INTO outbox.bridge_event (receipt, n, position, count) $rows; $report; ROLLBACK");
+	return on(qq{BEGIN; LOCK outbox.bridge_event; DELETE FROM outbox.bridge_event;
+		INSERT INTO outbox.bridge_event (receipt, n, position, count) $rows;
+		SELECT is_whole, o->>'outcome', o->'count', jsonb_array_length(o->'runs')
+		FROM outbox.bridge_report(false), jsonb_array_elements(report->'outcomes') o;
+		ROLLBACK});
 }
 
 my $first = on('SELECT min(position) FROM outbox.log');
 
-is(report_of("SELECT 0, i, $first + i, 1 FROM generate_series(0, 99) i"), 't|100|1', 'a report joins rows to a run');
-is(report_of("SELECT 0, i * 10, $first, 10 FROM generate_series(1, 4999) i"), 't|49990|4999', 'its limit counts runs');
-is(report_of("SELECT 0, i * 10, $first, 10 FROM generate_series(1, 6000) i"), 'f|50000|5000', 'the others wait');
+is(report_of("SELECT 0, i, $first + i, 1 FROM generate_series(0, 99) i"),
+	't|published|100|1', 'a report joins rows to a run');
+is(report_of("SELECT 0, i * 10, $first, 10 FROM generate_series(1, 4999) i"),
+	't|published|49990|4999', 'its limit counts runs');
+is(report_of("SELECT 0, i * 10, $first, 10 FROM generate_series(1, 6000) i"),
+	'f|published|50000|5000', 'the others wait');
+# outbox.arm() has skipped the positions after the backlog.
+is(report_of("SELECT 0, 1, $first + $BACKLOG + 100, 3"), 't|removed|3|', 'a run that the log lacks is removed');
 
 check_no_crash($_) foreach $node, $source;
 done_testing();
