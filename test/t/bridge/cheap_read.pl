@@ -103,9 +103,16 @@ sub flows { return reads_cheaply($source, $_[0], sub { }) }
 flows('before an update of the kit');
 run_kit($source);
 flows('after it');
-on(q{UPDATE outbox.bridge_source SET conninfo = conninfo || ' application_name=moved'});
-wait_for_query($source, 'shop', q{SELECT count(*) > 0 FROM pg_stat_activity WHERE application_name = 'moved'});
-flows('with another connection string');
+
+# This is the moment after the commit of bridge(), before the worker is restarted. It may come during a call, or not.
+on('ALTER TABLE outbox.bridge_source DISABLE TRIGGER outbox_changed');
+foreach my $name (qw(first second third fourth))
+{
+	on("UPDATE outbox.bridge_source SET conninfo = conninfo || ' application_name=$name'");
+	wait_for_query($source, 'shop', "SELECT count(*) > 0 FROM pg_stat_activity WHERE application_name = '$name'");
+	flows("after the $name change of the connection string");
+}
+on('ALTER TABLE outbox.bridge_source ENABLE TRIGGER outbox_changed');
 owner('BEGIN; DROP FUNCTION outbox.source_next;' . slurp_file(kit_file()) . 'COMMIT');
 flows('after the function was created again');
 is(errors(), '', 'none of this makes a call fail');
