@@ -20,6 +20,8 @@ my @ACCEPTED = (
 	qr/: warning: name of parameter "table" is reserved keyword/,
 	# Handlers call these for each message, and an assignment is much cheaper than PERFORM.
 	qr/^(?:receive|take)_for, .*never read variable "ignored"/,
+	# For the same reason, in the call that a sidecar makes for each page.
+	qr/^source_next, .*never read variable "ignored"/,
 	# The kit's version does nothing.
 	qr/^count_for_queue: warning extra: unused parameter/,
 	# This statement runs only where Citus is installed.
