@@ -37,10 +37,13 @@ sub take_over
 
 sub check_replay
 {
-	my ($id, $expected, $name, %opt) = @_;
+	my ($id, $expected, $name) = @_;
+	my $job = "FROM outbox.replays WHERE batch_id = '$id'";
+	my @prefix = (prefix => "r$replays.");
 
-	wait_replay($node, 'postgres', $id, 'done') or die "$name: not done";
-	is_deeply([ replay_problems($nats, "R$replays", $id, $expected, prefix => "r$replays.", %opt) ], [], $name);
+	wait_for_query($node, 'postgres', "SELECT finished_at IS NOT NULL $job");
+	is_deeply([ on("SELECT state, last_error $job"), replay_problems($nats, "R$replays", $id, $expected, @prefix) ],
+		['done|'], $name);
 	return;
 }
 

@@ -27,9 +27,20 @@ sub start
 	return start_replay($node, 'postgres', "$_[0] target_stream => 'R$replays', target_prefix => 'r$replays'");
 }
 
+# Waits for the end of a job, and returns its state and error.
+sub ending
+{
+	my $job = "FROM outbox.replays WHERE batch_id = '$_[0]'";
+
+	wait_for_query($node, 'postgres', "SELECT finished_at IS NOT NULL $job");
+	return on("SELECT concat_ws(' ', state, last_error) $job");
+}
+
 sub replayed
 {
-	wait_replay($node, 'postgres', $_[0], 'done') or die 'not done';
+	my $ending = ending($_[0]);
+
+	return $ending if $ending ne 'done';
 	return join(' ', map { attribute($_, 'type') } $nats->dump("R$replays"));
 }
 
@@ -103,7 +114,7 @@ on("SELECT outbox.replay_cancel('$id')");
 sweep();
 ok(wait_source($source, 'c d'), 'but not for a cancelled one');
 on("SELECT outbox.resume(), outbox.replay_resume('$id')");
-wait_replay($node, 'postgres', $id, 'stopped');
+ending($id);
 like(on(q{SELECT detail || remedy FROM outbox.health() WHERE reason = 'replay_stopped'}),
 	qr/has removed events before they were sent.*Start a new replay/, 'which then stops');
 on("SELECT outbox.replay_cancel('$id')");
@@ -144,9 +155,7 @@ $id = start("from_time => $time,");
 on(sprintf(q{SELECT outbox.bridge('%s', '7 days')}, source_conninfo($source, 'sidecar', 'restored')));
 wait_bridge($node, 'postgres', q{state = 'active' AND rewound_at IS NOT NULL}) or die 'no alarm';
 on('SELECT outbox.resume()');
-wait_replay($node, 'postgres', $id, 'stopped');
-like(on("SELECT last_error FROM outbox.replays WHERE batch_id = '$id'"), qr/set back/,
-	'a job stops if its source is set back');
+like(ending($id), qr/^stopped .*set back/, 'a job stops if its source is set back');
 is(replayed(start("from_time => $time,")), 'c d e f', 'a new one reads the restored source, and the log');
 
 # --------------------------------------------------------- without the source
