@@ -51,7 +51,7 @@ counted(long count, const char *noun)
 static TopText
 cleaned(const char *text)
 {
-	TopText		out;
+	TopText		out = {""};
 
 	top_clean(text == NULL ? "-" : text, out.text, sizeof(out.text));
 	return out;

@@ -365,7 +365,8 @@ is(on_relay($discards), 1, 'so the event, which is pending again, is not given u
 note 'a commit without an answer';
 $holder->quit;
 failing('a/1');
-$node->append_conf('postgresql.conf', "synchronous_standby_names = 'absent'\nsynchronous_commit = local");
+$node->append_conf('postgresql.conf',
+	"max_wal_senders = 2\nsynchronous_standby_names = 'absent'\nsynchronous_commit = local");
 sql('ALTER ROLE app SET synchronous_commit = on');
 $node->restart;
 open_top($node, qw(app -v failing));

@@ -35,7 +35,8 @@ foreach my $db (qw(postgres source))
 		press('D', qr/Discard this message/, 'a question');
 		press('y', qr/Retry the 1 message behind it/, 'a discard');
 		press('y', qr/1 message will be tried/, 'a retry');
-		is(sql_in($db, 'SELECT (message).event_type, parked FROM outbox.queued_message'), 'second|f', 'with their effects');
+		is(sql_in($db, 'SELECT (message).event_type, parked FROM outbox.queued_message'), 'second|f',
+			'with their effects');
 		press('9', qr{^OUTBOX/billing .* 1 +\S+ +\S+ +0\b}m, 'its queue');
 	}
 }
