@@ -35,6 +35,12 @@ take_number(const char **at, int size)
 	return pg_ntoh64(number);
 }
 
+static bool
+has_int64(const OutboxPackedRow *row, OutboxSourceColumn column)
+{
+	return row->values[column] != NULL && row->lengths[column] == 8;
+}
+
 static int64
 int64_of(const OutboxPackedRow *row, OutboxSourceColumn column)
 {
@@ -69,7 +75,7 @@ take_event(const char **at, const char *end, OutboxPackedRow *row)
 		row->lengths[column] = Max(length, 0);
 		*at += row->lengths[column];
 	}
-	if (row->lengths[SOURCE_ANSWER] != 8 || row->lengths[SOURCE_CREATED_AT] != 8)
+	if (!has_int64(row, SOURCE_ANSWER) || !has_int64(row, SOURCE_CREATED_AT))
 		return false;
 	row->number = int64_of(row, SOURCE_ANSWER);
 	return true;
