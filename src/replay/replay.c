@@ -109,9 +109,6 @@ tell(OutboxRun *run)
 
 	get_figures(&figures);
 	word = outbox_replay_tell(replay.job, &figures);
-	/* A spare calls no replayer for another sidecar's erasure of events that its log lacks. */
-	if (run->paused && word == OUTBOX_REPLAY_GO_ON && replay.job->takeover_position > 0)
-		outbox_replay_outdate_erasures();
 	/* outbox.erase() takes the new figures as a sign that none of its events is sent any more. */
 	run->has_erased = outbox_replay_load_erasures(replay.job, replay.worker->database);
 	run->paused = word == OUTBOX_REPLAY_WAIT;

@@ -32,7 +32,6 @@ typedef struct Erased
 } Erased;
 
 static HTAB *erased = NULL;
-static bool is_current = false;
 
 static void
 add_erasure(HeapTuple tuple, TupleDesc desc)
@@ -64,9 +63,8 @@ outbox_replay_load_erasures(const OutboxReplayJob *job, OutboxDatabase *database
 	Oid type = TEXTOID;
 	Datum source;
 
-	if (is_current && calls == loaded_calls)
+	if (erased != NULL && calls == loaded_calls)
 		return is_recent;
-	is_current = true;
 	loaded_calls = calls;
 	if (erased == NULL)
 		erased = hash_create("outbox erasures", 64, &shape, HASH_ELEM | HASH_BLOBS);
@@ -81,13 +79,6 @@ outbox_replay_load_erasures(const OutboxReplayJob *job, OutboxDatabase *database
 	is_recent = SPI_processed > 0;
 	outbox_replay_end();
 	return is_recent;
-}
-
-/* Has the next call read the erasures again, although the replayers were not called. */
-void
-outbox_replay_outdate_erasures(void)
-{
-	is_current = false;
 }
 
 /* The aggregate's hash is that of outbox_source_aggregate(), or that of the log. */

@@ -80,7 +80,6 @@ extern OutboxReplaySource *outbox_replay_outside_open(const OutboxReplayJob *job
 
 /* replay_erased.c */
 extern bool outbox_replay_load_erasures(const OutboxReplayJob *job, OutboxDatabase *database);
-extern void outbox_replay_outdate_erasures(void);
 extern bool outbox_replay_is_erased(uint64 aggregate, int64 position, int64 created_at);
 
 /* replay_row.c */
