@@ -166,15 +166,21 @@ cmp_ok(source_sql($source, 'sidecar', "SELECT sum(length(payload)) FROM outbox.s
 
 # ---------------------------------------------------------------- interruptions
 
-# The job has read the events when the erasures come, and the log has no event that they could concern.
+my @recent = grep { type_of($_) =~ /^(unreported|second|first_again)$/ } @all;
+
+# The job has read the event when the erasure comes, and the log has no event that the erasure could concern.
 my $id = start_replay($node, 'postgres', "from_time => '$middle', rate => 1, " . target());
 wait_for_query($node, 'postgres', "SELECT done > 0 FROM outbox.replays WHERE batch_id = '$id'");
 on('SELECT outbox.pause()');
 is(on("SELECT done < 5, total FROM outbox.replays WHERE batch_id = '$id'"), 't|7', 'a slow job knows its total');
 on(q{SELECT * FROM outbox.erase('gone', '2')});
-wait_bridge($node, 'postgres', 'saved') or die 'not saved';
+on('SELECT outbox.resume()');
+check_replay($id, [ @recent, $nats->dump('OUTBOX', 'outbox.gone.4.>') ], 'an event that is erased meanwhile is left out');
 
-# Another sidecar works for a while, and the job's process stays.
+# Another sidecar works for a while.
+on('SELECT outbox.pause()');
+$id = start_replay($node, 'postgres', "from_time => '$middle', " . target());
+wait_bridge($node, 'postgres', 'saved') or die 'not saved';
 $source->safe_psql('shop', q{
 	CREATE ROLE other LOGIN IN ROLE sidecar;
 	ALTER ROLE sidecar NOLOGIN;
@@ -187,8 +193,7 @@ $second->safe_psql('postgres', q{SELECT * FROM outbox.erase('gone', '4'); SELECT
 wait_bridge($second, 'postgres', 'saved') or die 'not saved';
 $second->stop;
 $source->safe_psql('shop', 'ALTER ROLE sidecar LOGIN');
-check_replay($id, [ grep { type_of($_) =~ /^(unreported|second|first_again)$/ } @all ],
-	'events that this or another sidecar erases meanwhile are left out');
+check_replay($id, \@recent, 'a job goes on when the lease returns, without what the other sidecar has erased');
 
 my %is_known = map { $_->{msg_id} => 1 } @all;
 put($source, 1, 'third');
