@@ -233,13 +233,15 @@ read_event(int at, int encoding, OutboxRow *row)
 	read_payload(at, encoding, row);
 }
 
-/* Removes the events that the log has too. A log that begins after the takeover has none of them. Inside SPI. */
+/* Removes the events that the log has too. That of a sidecar that began empty has none. Inside SPI. */
 static void
 leave_out_logged(const OutboxReplayJob *job, OutboxReplayPage *page)
 {
-	int64 oldest = outbox_database_query("SELECT min(l.position) FROM outbox.log l");
+	Oid type = INT8OID;
+	Datum up_to = Int64GetDatum(job->takeover_position);
 
-	if (page->count == 0 || oldest == 0 || oldest > job->takeover_position)
+	outbox_spi_run("SELECT WHERE outbox.has_published($1)", 1, &type, &up_to);
+	if (SPI_processed == 0 || page->count == 0)
 		return;
 
 	ArrayBuildState *ids = NULL;
@@ -254,8 +256,7 @@ leave_out_logged(const OutboxReplayJob *job, OutboxReplayPage *page)
 	}
 
 	Oid types[] = {UUIDARRAYOID, TIMESTAMPTZARRAYOID, INT8ARRAYOID, INT8OID};
-	Datum values[] = {makeArrayResult(ids, page->memory), makeArrayResult(times, page->memory), makeArrayResult(positions, page->memory),
-					  Int64GetDatum(job->takeover_position)};
+	Datum values[] = {makeArrayResult(ids, page->memory), makeArrayResult(times, page->memory), makeArrayResult(positions, page->memory), up_to};
 
 	outbox_spi_run("SELECT outbox.not_logged($1, $2, $3, $4)", lengthof(types), types, values);
 	page->count = (int) SPI_processed;

@@ -1,6 +1,18 @@
 -- ------------------------------------------------ replays across takeovers
 -- The sidecar's half. The source's half is sql/source/55-replay.sql, and src/replay/README.md explains both.
 
+-- A sidecar that began empty has at most the dead letters of other sidecars at their positions.
+CREATE FUNCTION outbox.has_published(up_to bigint) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM outbox.log l
+        WHERE l.position <= up_to
+          AND coalesce((SELECT d.state = 'd' FROM outbox.delivery d WHERE d.position = l.position),
+                       outbox.settled_at(l.position) IS NOT NULL));
+END $$;
+COMMENT ON FUNCTION outbox.has_published IS 'whether the log has a published event up to this position';
+
 -- "wanted" is horizon, survey or events. The request names no protocol, so a kit before 1.8.0 refuses it.
 CREATE FUNCTION outbox.takeover_request(
     job outbox.replay_job, wanted text, after bigint, OUT conninfo text, OUT request jsonb)
@@ -10,13 +22,13 @@ DECLARE
 BEGIN
     -- outbox.health() knows the words "start a new replay".
     IF bridge IS NULL THEN
-        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the bridge was removed, and the replay needs its source';
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = 'the bridge was removed, and the replay needs its source';
     ELSIF job.state = 'running' AND bridge.rewound_at > job.requested_at THEN
         RAISE object_not_in_prerequisite_state USING
             MESSAGE = 'the source was set back during the replay; start a new replay when the sidecar has caught up';
     END IF;
-    IF wanted = 'survey'
-        AND (job.subject IS NOT NULL OR (SELECT min(l.position) FROM outbox.log l) <= job.takeover_position) THEN
+    IF wanted = 'survey' AND (job.subject IS NOT NULL OR outbox.has_published(job.takeover_position)) THEN
         wanted := 'details';
     END IF;
     conninfo := bridge.conninfo;
@@ -122,7 +134,8 @@ BEGIN
         lack := format('The source cannot be asked for them, because the bridge is %s.', coalesce(state, 'removed'));
         RETURN;
     END IF;
-    SELECT outbox.ask_source(r.conninfo, r.request::text) INTO horizon FROM outbox.takeover_request(job, 'horizon', 0) r;
+    SELECT outbox.ask_source(r.conninfo, r.request::text) INTO horizon
+    FROM outbox.takeover_request(job, 'horizon', 0) r;
     whole_from := coalesce((horizon->>'up_to')::timestamptz + interval '1 us', '-infinity');
     lack := format(CASE horizon->>'cause'
         WHEN 'trimmed' THEN 'The source has removed events from up to %s, and removes more as they grow old.'
@@ -172,6 +185,6 @@ END $$;
 COMMENT ON FUNCTION outbox.replay_needs_source IS 'for the bridge''s worker: whether trimming should wait for a replay';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{takeover_request, logged_copy, not_logged, takeover_counts, takeover_survey,
-                                survey_with_takeovers, ask_horizon, plan_takeovers, replay_needs_source}'::name[]),
-    '1.8.0';
+SELECT 'owner', 'ALL', unnest('{has_published, takeover_request, logged_copy, not_logged, takeover_counts,
+                                takeover_survey, survey_with_takeovers, ask_horizon, plan_takeovers,
+                                replay_needs_source}'::name[]), '1.8.0';

@@ -57,7 +57,7 @@ sub replays
 
 	is("$counted$warnings", $count, "$name: a dry run counts $count events, and does not warn");
 	check_replay($id, $expected, "$name: they are replayed");
-	is(on("SELECT total, done FROM outbox.replays WHERE batch_id = '$id'"), "$count|$count", "$name: the figures agree");
+	is(on("SELECT total, done FROM outbox.replays WHERE batch_id = '$id'"), "$count|$count", "$name: its figures");
 	return;
 }
 
@@ -82,7 +82,8 @@ $writer->query_safe(q{BEGIN; SELECT outbox.enqueue('order', 'slow', 'late', '{}'
 app(q{
 	SELECT count(outbox.enqueue('order', (i % 50)::text, 'changed', to_jsonb(i))) FROM generate_series(1, 1500) i;
 	BEGIN; SELECT outbox.enqueue('order', '1', 'undone', '{}'); ROLLBACK;
-	SELECT count(outbox.enqueue_text('file', 'big', 'large', repeat(md5(i::text), 12500))) FROM generate_series(1, 25) i;
+	SELECT count(outbox.enqueue_text('file', 'big', 'large', repeat(md5(i::text), 12500)))
+	FROM generate_series(1, 25) i;
 	SELECT count(outbox.enqueue('order', (i % 50)::text, 'changed', to_jsonb(i))) FROM generate_series(1, 700) i});
 wait_finished($source, 4) or die 'not published';
 $writer->query_safe('COMMIT');
@@ -112,7 +113,7 @@ take_over($second);
 wait_for_query($node, 'postgres', 'SELECT count(*) = 2 FROM outbox.dead_letters');
 on(q{SELECT outbox.redrive(event_type => 'redriven')});
 put($source, $_, 'second') foreach 1 .. 3;
-app(q{SELECT outbox.enqueue('gone', i::text, 'erased', '{}') FROM generate_series(2, 4) i});
+app(q{SELECT outbox.enqueue('gone', i::text, 'erased', '{}') FROM generate_series(2, 3) i});
 wait_finished($source, 2) or die 'not published';
 
 # ------------------------------------------------- a sidecar with an older log
@@ -136,7 +137,8 @@ on(q{CREATE ROLE operator LOGIN; SELECT outbox.grant_operator('operator')});
 
 # The stream has kept the first copy of that event, and the source knows the position of the second.
 my $again = source_sql($source, 'owner', q{
-	SELECT p.sequence FROM outbox.source_published('{"from_time": "-infinity", "to_time": "infinity"}', 0, 9e18::bigint) p
+	SELECT p.sequence
+	FROM outbox.source_published('{"from_time": "-infinity", "to_time": "infinity"}', 0, 9e18::bigint) p
 	WHERE p.event_type = 'unreported'});
 my @all = originals();
 $_->{headers}{'ce-sequence'} = sprintf('%0*d', length($_->{headers}{'ce-sequence'}), $again)
@@ -168,18 +170,11 @@ cmp_ok(source_sql($source, 'sidecar', "SELECT sum(length(payload)) FROM outbox.s
 
 my @recent = grep { type_of($_) =~ /^(unreported|second|first_again)$/ } @all;
 
-# The job has read the event when the erasure comes, and the log has no event that the erasure could concern.
-my $id = start_replay($node, 'postgres', "from_time => '$middle', rate => 1, " . target());
-wait_for_query($node, 'postgres', "SELECT done > 0 FROM outbox.replays WHERE batch_id = '$id'");
-on('SELECT outbox.pause()');
-is(on("SELECT done < 5, total FROM outbox.replays WHERE batch_id = '$id'"), 't|7', 'a slow job knows its total');
-on(q{SELECT * FROM outbox.erase('gone', '2')});
-on('SELECT outbox.resume()');
-check_replay($id, [ @recent, $nats->dump('OUTBOX', 'outbox.gone.4.>') ], 'an event that is erased meanwhile is left out');
-
 # Another sidecar works for a while.
 on('SELECT outbox.pause()');
-$id = start_replay($node, 'postgres', "from_time => '$middle', " . target());
+my $id = start_replay($node, 'postgres', "from_time => '$middle', " . target());
+wait_for_query($node, 'postgres', "SELECT total IS NOT NULL FROM outbox.replays WHERE batch_id = '$id'");
+is(on("SELECT total, done FROM outbox.replays WHERE batch_id = '$id'"), '6|0', 'a job knows its total beforehand');
 wait_bridge($node, 'postgres', 'saved') or die 'not saved';
 $source->safe_psql('shop', q{
 	CREATE ROLE other LOGIN IN ROLE sidecar;
@@ -189,7 +184,7 @@ end_lease($source);
 $second->start;
 $second->safe_psql('postgres', sprintf(q{SELECT outbox.bridge('%s', '1 day')}, source_conninfo($source, 'other')));
 wait_bridge($second, 'postgres', q{state = 'active' AND saved}) or die 'no takeover';
-$second->safe_psql('postgres', q{SELECT * FROM outbox.erase('gone', '4'); SELECT outbox.resume()});
+$second->safe_psql('postgres', q{SELECT * FROM outbox.erase('gone', '2'); SELECT outbox.resume()});
 wait_bridge($second, 'postgres', 'saved') or die 'not saved';
 $second->stop;
 $source->safe_psql('shop', 'ALTER ROLE sidecar LOGIN');
@@ -211,7 +206,8 @@ my $job = "FROM outbox.replays WHERE batch_id = '$id'";
 wait_for_query($node, 'postgres', "SELECT total IS NOT NULL $job");
 $source->safe_psql('shop', q{
 	ALTER ROLE sidecar NOLOGIN;
-	SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'sidecar' ORDER BY backend_start DESC LIMIT 1});
+	SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'sidecar'
+	ORDER BY backend_start DESC LIMIT 1});
 on('SELECT outbox.resume()');
 ok(wait_for_query($node, 'postgres', "SELECT state = 'running' AND last_error ~ 'could not read the source' $job"),
 	'a job waits for its source, and says why');

@@ -1,4 +1,4 @@
-# A replay from the source is whole, or says that it is not and names the first time that would work.
+# What the source keeps for replays. A replay is whole, or says that it is not and names the first time that would work.
 
 use strict;
 use warnings;
@@ -128,15 +128,26 @@ is((outcome("from_time => timestamptz $time - interval '1 us',"))[0], 'P0002', '
 like(warnings(''), qr/WARNING: .*from_time => \Q$time/s, 'without a start, a replay warns and names that time');
 is(replayed(start('')), 'c d', 'and sends what the source has');
 
-# ------------------------------------------------------------------- a resend
+# ---------------------------------------------------- a resend and an erasure
 
 remove_sidecar();
 $nats->tool('delete', 'OUTBOX');
 owner('SELECT outbox.source_resend()');
 start_sidecar('7 days');
 publish('e');
+put($source, 2, 'secret');
+wait_finished($source) or die 'not published';
 remove_sidecar();
 start_sidecar('7 days');
+
+# The job has read the event when the erasure comes, and the log is empty.
+$id = start("from_time => $time, rate => 1,");
+wait_until(60, sub { ($nats->info("R$replays") // {})->{messages} });
+on('SELECT outbox.pause()');
+on(q{SELECT * FROM outbox.erase('order', '2')});
+on('SELECT outbox.resume()');
+is(replayed($id), 'c d e', 'an event that is erased during a replay is left out');
+
 $id = start("from_time => $time,");
 is(replayed($id), 'c d e', 'after outbox.source_resend(), each event comes once');
 is_deeply([ replay_problems($nats, "R$replays", $id, [ $nats->dump('OUTBOX') ], prefix => "r$replays.") ], [],

@@ -42,7 +42,8 @@ sub replayed
 sub is_refused
 {
 	my ($reason, $name) = @_;
-	my ($outcome) = sqlstates($new, 'postgres', q{SELECT outbox.replay(from_time => '2020-01-01', target_stream => 'X')});
+	my $replay = q{SELECT outbox.replay(from_time => '2020-01-01', target_stream => 'OUTBOX')};
+	my ($outcome) = sqlstates($new, 'postgres', $replay);
 
 	like("@$outcome", qr/^P0002 .*$reason/s, $name);
 	return $outcome->[1] =~ /from_time => ('[^']+')/ ? $1 : die 'no time';
