@@ -191,19 +191,17 @@ read_text(int at, OutboxSourceColumn column, int encoding)
 static void
 read_payload(int at, int encoding, OutboxRow *row)
 {
-	(void) read_fixed(at, SOURCE_PAYLOAD_KIND, &row->payload_kind, 1);
-	if (outbox_source_value(at, SOURCE_PAYLOAD) == NULL)
+	const char *bytes = outbox_source_value(at, SOURCE_PAYLOAD);
+	int length = outbox_source_length(at, SOURCE_PAYLOAD);
+	const char *converted;
+
+	if (bytes == NULL || !read_fixed(at, SOURCE_PAYLOAD_KIND, &row->payload_kind, 1))
 		fail_for_format();
-	if (row->payload_kind == PAYLOAD_TEXT)
-	{
-		row->payload = read_text(at, SOURCE_PAYLOAD, encoding);
-		row->payload_len = (int) strlen(row->payload);
-		return;
-	}
-	if (row->payload_kind != PAYLOAD_JSONB)
+	if (row->payload_kind != PAYLOAD_TEXT && row->payload_kind != PAYLOAD_JSONB)
 		row->payload_kind = PAYLOAD_BYTES;
-	row->payload_len = outbox_source_length(at, SOURCE_PAYLOAD);
-	row->payload = memcpy(palloc(row->payload_len + 1), outbox_source_value(at, SOURCE_PAYLOAD), row->payload_len + 1);
+	converted = row->payload_kind == PAYLOAD_TEXT ? pg_any_to_server(bytes, length, encoding) : bytes;
+	row->payload = converted != bytes ? converted : memcpy(palloc(length + 1), bytes, length + 1);
+	row->payload_len = converted != bytes ? (int) strlen(converted) : length;
 }
 
 /* The row is as the log of the sidecar that published it had it, except that created_at is the source's. */
