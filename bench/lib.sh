@@ -90,7 +90,7 @@ cpu_us() {
 
 memory_kb() { sed -n "s/^$2:[^0-9]*\([0-9]*\) kB/\1/p" "/proc/$1/status"; }
 
-# watch_memory PID FILE: until the process or the watcher ends, keeps in FILE the
+# watch_memory PID FILE [SECONDS]: until the process or the watcher ends, keeps in FILE the
 # most memory of its own that was seen: without shared buffers, which are
 # everybody's, and without the programs' text.
 watch_memory() {
@@ -100,7 +100,7 @@ watch_memory() {
 			most=$now
 			echo "$most" >"$2"
 		fi
-		sleep 0.2
+		sleep "${3:-0.2}"
 	done
 }
 

@@ -51,48 +51,73 @@ load_at_rate() {
 	local before
 	start_counting "$1"
 	before=$(source_counters "$1")
-	send "$1" -R "$2" -T "$(pick 2 2 6)" --random-seed="$round"
+	send "$1" -R "$2" -T "$(pick 2 5 10)" --random-seed="$round"
 	record_load "$1" "$2" "$before"
 	check_arrivals "$1" "$(wc -l <"$sent")" --log "$sent"
 	record "$1_ms_$2" "$(divide "$(value_of p50_us "$line")" 1000 3)"
+	record "$1_p99_ms_$2" "$(divide "$(value_of p99_us "$line")" 1000 3)"
 }
 
-# drain_version SIDE: a new sidecar finds the backlog. The time counts as in drain_side.
-drain_version() {
-	local end
-	new_source "$1" "$(root_of "$1")"
-	fresh_stream
-	enqueue_numbered "$1" "$events"
-	deploy "$1" "$1" 0 "$(root_of "$1")"
-	end=$(wait_on_source "$1" 0)
-	check_arrivals "$1" "$events"
-	record "$1_drain" $((events * 1000000 / (end - $(value_of first_us "$line"))))
-	retire "$1"
-}
-
-# The first events let the sidecar's session make its plans.
+# start_version SIDE KEEP
 start_version() {
 	new_source "$1" "$(root_of "$1")"
 	on "$1" sql -c 'VACUUM ANALYZE'
-	deploy "$1" "$1" 3d "$(root_of "$1")"
+	deploy "$1" "$1" "$2" "$(root_of "$1")"
 	wait_until_ready "$1"
+}
+
+# The first events let the sidecar's session make its plans.
+start_warm() {
+	start_version "$1" 3d
 	send "$1" -t 20
 	wait_on_source "$1" 3d >/dev/null
+}
+
+# at_sidecar NAME COMMAND...: in the database of a sidecar that deploy has started.
+at_sidecar() { PGHOST=$WORK/$1 PGPORT=5432 PGDATABASE=postgres "${@:2}"; }
+
+# all_cpu_us SIDE: what the sidecar's session on the source, the sidecar's server and NATS have used.
+all_cpu_us() {
+	local postmaster pid used
+	used=$(($(source_cpu_ns "$1") / 1000))
+	read -r postmaster <"$(at_sidecar "$1" sql -c 'SHOW data_directory')/postmaster.pid"
+	for pid in "$NATS_PID" "$postmaster" $(<"/proc/$postmaster/task/$postmaster/children"); do
+		used=$((used + $(cpu_us "$pid")))
+	done
+	echo "$used"
+}
+
+# drain_version SIDE: the bridge's worker is stopped while the backlog grows. The time counts as in drain_side.
+drain_version() {
+	local worker before end
+	fresh_stream
+	start_version "$1" 0
+	worker=$(at_sidecar "$1" sql -c "SELECT pid FROM pg_stat_activity WHERE backend_type = 'outbox bridge'")
+	kill -STOP "$worker"
+	enqueue_numbered "$1" "$backlog"
+	before=$(all_cpu_us "$1")
+	kill -CONT "$worker"
+	end=$(wait_on_source "$1" 0)
+	record "$1_drain_us" "$(divide $(($(all_cpu_us "$1") - before)) "$backlog")"
+	check_arrivals "$1" "$backlog"
+	record "$1_drain" $((backlog * 1000000 / (end - $(value_of first_us "$line"))))
+	retire "$1"
 }
 
 # No other sidecar may run meanwhile.
 compare_sidecars() {
 	local rate figure
+	backlog=$(pick 2000 50000 100000)
 	install_release
 	each_round in_turns 'drain_version release' 'drain_version tree'
-	start_version release
-	start_version tree
+	start_warm release
+	start_warm tree
 	watch_idle_sources
 	for rate in "${RATES[@]}"; do
 		each_round in_turns "load_at_rate release $rate" "load_at_rate tree $rate"
 	done
 	retire release tree
-	for figure in drain percent_idle idle_bytes idle_gb "${RATES[@]/#/percent_}" "${RATES[@]/#/ms_}"; do
+	for figure in drain drain_us p99_ms_200 percent_idle idle_bytes idle_gb "${RATES[@]/#/percent_}" "${RATES[@]/#/ms_}"; do
 		record_ratios "ratio_$figure" "tree_$figure" "release_$figure"
 	done
 }
@@ -115,16 +140,22 @@ report_sidecars() {
 		compare_row "$rate events/s: CPU time, % of a core" "percent_$rate" 1
 		compare_row "$rate events/s: commit to stream, median, ms" "ms_$rate" 1
 	done
+	compare_row '200 events/s: commit to stream, 99th percentile, ms' p99_ms_200 1
 	single_row 'idle: CPU time, % of a core' percent_idle 1
 	single_row 'idle: traffic in both directions, bytes/s' idle_bytes
 	single_row 'idle: what the source sends, GB a month' idle_gb 1
-	compare_row "a new sidecar's drain, events/s" drain
+	compare_row "a backlog of $backlog: drain, events/s" drain
+	compare_row 'the same: CPU time of the source, the sidecar and NATS, us an event' drain_us 1
 	target "an idle source's CPU time / release $release" ratio_percent_idle at_most 1.05
-	target "drain / release $release" ratio_drain at_least 0.9
-	# Later releases have made this trade already.
-	[ "$release" = 1.6.0 ] || return 0
-	target "an idle sidecar's bytes / release $release" ratio_idle_bytes at_most 0.15
-	target "the source's CPU time at 20/s / release $release" ratio_percent_20 at_most 0.45
-	target "the source's CPU time at 200/s / release $release" ratio_percent_200 at_most 0.5
-	target "commit to stream at 200/s / release $release, medians" ratio_ms_200 at_most 2.5
+	target "commit to stream at 200/s / release $release, medians" ratio_ms_200 at_most 1.05
+	target "commit to stream at 200/s / release $release, 99th percentiles" ratio_p99_ms_200 at_most 1.1
+	# Later releases have these gains already.
+	if [ "$release" = 1.7.0 ]; then
+		target "the source's CPU time at 20/s / release $release" ratio_percent_20 at_most 0.43
+		target "the source's CPU time at 200/s / release $release" ratio_percent_200 at_most 0.35
+		target "drain / release $release" ratio_drain at_least 1.6
+		target "a drain's CPU time / release $release" ratio_drain_us at_most 0.7
+	else
+		target "drain / release $release" ratio_drain at_least 0.9
+	fi
 }

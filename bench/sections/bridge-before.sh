@@ -197,6 +197,6 @@ report_bridge_before() {
 	target 'an idle source, % of a core' tree_idle_percent at_most 2
 	target 'history() at ten times the events' ratio_history at_most 1.5
 	target 'a look-up by id at ten times the events' ratio_id at_most 1.5
-	target "WAL on the source at 500/s / release $release" ratio_steady_wal at_most 1.15
-	target "WAL on the source in bulk / release $release" ratio_bulk_wal at_most 1.15
+	target "WAL on the source at 500/s / release $release" ratio_steady_wal at_most 1.05
+	target "WAL on the source in bulk / release $release" ratio_bulk_wal at_most 1.05
 }

@@ -121,5 +121,5 @@ report_bridge_queues() {
 	ratio_row "this commit / $release" ratio
 	target 'rate from NATS to the effect, kit / extension' ratio_single at_least 0.8
 	target 'a rolling deploy, longest pause in filling a queue, s' longest_pause_s at_most 3
-	latency_targets "$release, with the kit" ratio 1.2
+	latency_targets "$release, with the kit" ratio 1.05
 }

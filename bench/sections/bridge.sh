@@ -13,6 +13,8 @@
 
 # shellcheck source=bench/sidecars.sh
 . "$WORK/src/bench/sidecars.sh"
+# shellcheck source=bench/takeover.sh
+. "$WORK/src/bench/takeover.sh"
 
 AGGREGATES=10000
 
@@ -396,6 +398,7 @@ run_bridge() {
 	stop_sidecar
 	each_round in_turns 'first_event fresh' rolling_deploy
 	compare_sidecars
+	compare_replays
 	record longest_gap_s "$(highest gap_s)"
 	record most_twice "$(highest twice)"
 	record_ratios ratio_kit kit_us plain_us
@@ -429,4 +432,5 @@ report_bridge() {
 	target 'CPU of a business transaction, kit / plain INSERT' ratio_kit at_most 1.5
 	target 'drain, bridge / polling' ratio_polling at_least 1
 	report_sidecars
+	report_replays
 }

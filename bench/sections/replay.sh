@@ -2,7 +2,7 @@
 # Events are drained by the relay, and then the same ones replayed from the log into a
 # fresh stream; and how long a live event takes beside a replay.
 
-# replay_all ARGUMENTS: leaves events per second in $rate, from the start of its worker,
+# replay_all ARGUMENTS [STREAM]: leaves events per second in $rate, from the start of its worker,
 # which counts them as well, to the end.
 replay_all() {
 	rate=$(
@@ -12,7 +12,7 @@ replay_all() {
 				job uuid;
 				ended text;
 			BEGIN
-				SELECT batch_id INTO job FROM outbox.replay(target_stream => 'OUTBOX', $1);
+				SELECT batch_id INTO job FROM outbox.replay(target_stream => '${2:-OUTBOX}', $1);
 				COMMIT;
 				LOOP
 					SELECT state INTO ended FROM outbox.replays WHERE batch_id = job;
