@@ -14,6 +14,65 @@ COMMENT ON FUNCTION outbox.source_runs IS
 'the ranges of numbers that were published with these positions. A position is the number plus the shift';
 
 -- The names of the filter come as UTF-8 in hex, because this database's encoding may lack their characters.
+CREATE OR REPLACE FUNCTION outbox.source_aggregate_numbers(filter jsonb, most integer) RETURNS SETOF bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    of_type text COLLATE "C";
+    of_id text COLLATE "C";
+BEGIN
+    of_type := convert_from(decode(filter->>'aggregate_type', 'hex'), 'UTF8');
+    of_id := convert_from(decode(filter->>'aggregate_id', 'hex'), 'UTF8');
+    RETURN QUERY
+        SELECT e.n FROM outbox.source_event e
+        WHERE hashtext(e.aggregate_id COLLATE "C") = hashtext(of_id)
+          AND e.aggregate_type = of_type AND e.aggregate_id = of_id
+        LIMIT most;
+EXCEPTION WHEN untranslatable_character THEN
+    RETURN;  -- No event has that name.
+END $$;
+COMMENT ON FUNCTION outbox.source_aggregate_numbers IS
+'the numbers of the events of a filter''s aggregate, up to a limit; null for no limit';
+
+-- "found_events" maps positions to numbers. Reports overlap within a block, so it ends where a block does.
+CREATE OR REPLACE FUNCTION outbox.source_find_aggregate(
+    filter jsonb, after bigint, INOUT up_to bigint, OUT found_events jsonb)
+LANGUAGE plpgsql AS $$
+DECLARE
+    from_time timestamptz := filter->>'from_time';
+    wanted int8multirange := (SELECT range_agg(int8range(n, n + 1))
+                              FROM outbox.source_aggregate_numbers(filter, NULL) n);
+    positions text[] := '{}';
+    numbers text[] := '{}';
+    block bigint;
+    hit record;
+BEGIN
+    -- No index leads from a number to its position. So the calls pass over all reports, and each must end soon.
+    up_to := least(up_to, (SELECT s.lowest / 1000 * 1000 - 1 FROM outbox.source_sent s
+                           WHERE wanted IS NOT NULL AND s.lowest > after AND s.read_at >= from_time
+                           ORDER BY s.lowest OFFSET 20000 LIMIT 1));
+    FOR hit IN
+        SELECT s.lowest / 1000 AS block, n + r.first - r.number AS position, n
+        FROM outbox.source_sent s, unnest(s.numbers, s.positions, s.counts) r (number, first, count),
+             generate_series(r.number, r.number + r.count - 1) n
+        WHERE wanted IS NOT NULL AND s.lowest BETWEEN (after + 1) / 1000 * 1000 AND up_to AND s.read_at >= from_time
+          AND int8range(r.number, r.number + r.count) && wanted AND n <@ wanted
+          AND n + r.first - r.number BETWEEN after + 1 AND up_to
+        ORDER BY s.lowest
+    LOOP
+        IF hit.block > block AND cardinality(numbers) >= 1000 THEN
+            up_to := hit.block * 1000 - 1;
+            EXIT;
+        END IF;
+        block := hit.block;
+        positions := positions || hit.position::text;
+        numbers := numbers || hit.n::text;
+    END LOOP;
+    found_events := jsonb_object(positions, numbers);
+END $$;
+COMMENT ON FUNCTION outbox.source_find_aggregate IS
+'part of outbox.source_read(): finds about the next 1,000 published events of one aggregate, and reads no other event';
+
+-- If the filter has "found_events", only those are read.
 CREATE OR REPLACE FUNCTION outbox.source_published(filter jsonb, after bigint, up_to bigint)
 RETURNS TABLE (
     sequence bigint, event_id uuid, created_at timestamptz, occurred_at timestamptz, not_before timestamptz,
@@ -27,7 +86,10 @@ LANGUAGE sql STABLE AS $$
                  decode(filter->>'aggregate_type', 'hex'), decode(filter->>'aggregate_id', 'hex'),
                  decode(filter->>'event_type', 'hex')
           OFFSET 0) f (from_time, to_time, aggregate_type, aggregate_id, event_type),
-         outbox.source_runs(after, up_to) r,
+         (SELECT * FROM outbox.source_runs(after, up_to) WHERE NOT filter ? 'found_events'
+          UNION ALL
+          SELECT n::bigint, n::bigint + 1, at::bigint - n::bigint
+          FROM jsonb_each_text(filter->'found_events') one (at, n)) r,
          LATERAL (
              SELECT * FROM outbox.source_event s
              WHERE s.n >= r.first AND s.n < r.next AND s.payload_kind <> 'e'
@@ -80,9 +142,8 @@ BEGIN
         WHERE (SELECT count(*) FROM outbox.source_event e WHERE e.n >= r.first AND e.n < r.next) < r.next - r.first)
     THEN
         -- The sidecar's health() knows the words "start a new replay".
-        RAISE object_not_in_prerequisite_state USING MESSAGE = format(
-            'the source has removed events before they were sent; start a new replay with a from_time after %s',
-            to_jsonb(trimmed.up_to)#>>'{}');
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = 'the source has removed events before they were sent; start a new replay with a later from_time';
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.source_check_kept IS
@@ -116,6 +177,18 @@ END $$;
 COMMENT ON FUNCTION outbox.source_next_blocks IS
 'part of outbox.source_read(): narrows the positions that a replay has left to those that one call covers';
 
+-- Each call of outbox.source_find_aggregate() reads all events of the aggregate, so a scan is cheaper for a large one.
+CREATE OR REPLACE FUNCTION outbox.source_replay_plan(filter jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    large CONSTANT integer := 50000;
+BEGIN
+    RETURN coalesce((SELECT to_jsonb(h) FROM outbox.source_horizon h ORDER BY h.up_to DESC LIMIT 1), '{}')
+        || jsonb_build_object('by_aggregate', filter ? 'aggregate_id'
+                              AND (SELECT count(*) FROM outbox.source_aggregate_numbers(filter, large)) < large);
+END $$;
+COMMENT ON FUNCTION outbox.source_replay_plan IS
+'part of outbox.source_read(): the horizon, and whether a replay should use the index of the aggregates';
+
 -- The key "replay" says what the sidecar wants: horizon, survey, details or events. The answer names the position that
 -- the call has reached. Events follow it, with their positions in the first column. They may end before that position,
 -- because a page has a limit in bytes.
@@ -130,23 +203,30 @@ DECLARE
     from_time timestamptz := request->>'from_time';
     asked_after bigint := request->>'after';
     max_bytes integer := request->>'bytes';
-    after bigint;
-    reached bigint;
+    must_be_whole boolean := request @> '{"whole": true}';
+    after bigint := asked_after;
+    reached bigint := request->>'up_to';
+    found_events jsonb;
 BEGIN
     PERFORM outbox.source_check_replayer(request);
     -- A sidecar that stops receiving would hold back VACUUM.
     PERFORM set_config('tcp_user_timeout', '10s', true);
     IF wanted = 'horizon' THEN
-        answer := coalesce((SELECT to_jsonb(h) FROM outbox.source_horizon h ORDER BY h.up_to DESC LIMIT 1), '{}');
-        RETURN NEXT;
+        answer := outbox.source_replay_plan(request);
+    -- The index does not show what trimming has removed.
+    ELSIF request @> '{"by_aggregate": true}' AND NOT (must_be_whole AND EXISTS (
+        SELECT FROM outbox.source_horizon h WHERE h.cause = 'trimmed' AND h.up_to >= from_time))
+    THEN
+        SELECT * INTO reached, found_events FROM outbox.source_find_aggregate(request, after, reached);
+        request := request || jsonb_build_object('found_events', found_events);
     ELSE
         SELECT * INTO after, reached FROM outbox.source_next_blocks(
-            from_time, CASE wanted WHEN 'survey' THEN 20 WHEN 'details' THEN 5 ELSE 1 END,
-            asked_after, (request->>'up_to')::bigint);
-        answer := json_build_object('reached', reached, 'groups', CASE
-            WHEN wanted <> 'events' THEN outbox.source_survey(request, after, reached, wanted = 'details') END);
-        RETURN NEXT;
+            from_time, CASE wanted WHEN 'survey' THEN 20 WHEN 'details' THEN 5 ELSE 1 END, after, reached);
     END IF;
+    answer := coalesce(answer, json_build_object('reached', reached, 'groups', CASE
+        WHEN wanted IN ('survey', 'details') THEN outbox.source_survey(request, after, reached, wanted = 'details')
+        END)::text);
+    RETURN NEXT;
     IF wanted = 'events' THEN
         RETURN QUERY
             SELECT p.sequence::text, p.event_id, p.created_at, p.occurred_at, p.not_before, p.aggregate_version,
@@ -158,7 +238,7 @@ BEGIN
                   FROM outbox.source_published(request, after, reached) e) p
             -- The first event always fits.
             WHERE p.total - p.bytes < max_bytes ORDER BY p.sequence LIMIT 1000;
-        PERFORM outbox.source_check_kept(from_time, asked_after, reached) WHERE request @> '{"whole": true}';
+        PERFORM outbox.source_check_kept(from_time, asked_after, reached) WHERE must_be_whole;
     END IF;
     PERFORM outbox.source_check_snapshot() WHERE current_setting('transaction_isolation') <> 'read committed';
 END $$;

@@ -752,10 +752,25 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_archive', NULL, '1.4
 -- A job of an earlier release reads only the log.
 ALTER TABLE outbox.replay_job
     ADD COLUMN takeover_position bigint,
-    ADD COLUMN takeover_from_time timestamptz;
+    ADD COLUMN takeover_from_time timestamptz,
+    ADD COLUMN takeover_by_aggregate boolean;
 
 -- ---- sql/install/replay/jobs.sql
 
+CREATE OR REPLACE VIEW outbox.replays AS
+SELECT j.batch_id, j.state, j.requested_by, j.requested_at, j.source,
+       CASE WHEN (SELECT r.rolsuper FROM pg_catalog.pg_roles r WHERE r.rolname = current_user)
+            THEN CASE j.source WHEN 'clickhouse' THEN pg_catalog.regexp_replace(j.source_text, '//.*@', '//***@') ELSE j.source_text END END AS source_text,
+       j.subject, j.event_type, j.aggregate_type, j.aggregate_id,
+       nullif(coalesce(j.takeover_from_time, j.from_time), '-infinity') AS from_time,
+       nullif(j.to_time, 'infinity') AS to_time, j.from_position, j.to_position,
+       pg_catalog.regexp_replace(j.target_url, '//[^,]*@', '//***@', 'g') AS target_url,
+       coalesce(j.target_stream, CASE WHEN NOT EXISTS (SELECT FROM outbox.routing) THEN pg_catalog.current_setting('outbox.stream') END) AS target_stream, j.target_prefix, j.rate,
+       j.total, j.done, j.repeated, j.runs, j.position_reached, j.time_reached,
+       CASE WHEN (SELECT r.rolsuper FROM pg_catalog.pg_roles r WHERE r.rolname = current_user) THEN j.last_error
+            ELSE outbox.without_source_text(j.last_error) END AS last_error,
+       j.started_at, j.updated_at, j.finished_at, j.not_due, j.note
+FROM outbox.replay_job j;
 COMMENT ON COLUMN outbox.replays.batch_id IS 'the id that outbox.replay() returned, sent as x-replay-batch-id';
 COMMENT ON COLUMN outbox.replays.state IS 'queued, running, done, stopped (see last_error), cancelled';
 COMMENT ON COLUMN outbox.replays.requested_by IS 'the session user who requested the replay';
@@ -2394,9 +2409,14 @@ RETURNS outbox.bridge_gap LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg
     ORDER BY g.up_to DESC LIMIT 1
 $$;
 COMMENT ON FUNCTION outbox.takeover_within IS 'the last takeover in a range of positions and times, or null';
+CREATE FUNCTION outbox.takeover_is_refused(gap outbox.bridge_gap, has_start boolean) RETURNS boolean
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT has_start OR ((SELECT min(l.position) FROM outbox.log l) <= gap.after) IS TRUE
+$$;
+COMMENT ON FUNCTION outbox.takeover_is_refused IS
+'false if a range has no start and the gap lies before the log''s oldest event, which only gives a warning';
 CREATE FUNCTION outbox.report_takeover(
-    gap outbox.bridge_gap, has_start boolean, only_warn boolean, why text DEFAULT NULL,
-    first_time timestamptz DEFAULT NULL)
+    gap outbox.bridge_gap, has_start boolean, only_warn boolean, why text DEFAULT NULL, advice text DEFAULT NULL)
 RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     lack text := format('other sidecars may have published events between positions %s and %s',
@@ -2404,11 +2424,10 @@ DECLARE
     facts text := concat_ws(
         ' ', format('This sidecar took over at %s, and does not have their events.', gap.ended_at), why);
     remedy text := concat_ws(
-        ' ', 'A replay is whole with from_time => ' || quote_literal(first_time) || ' or later.',
-        format('Give from_position => %s for the events since the takeover.', gap.up_to + 1),
+        ' ', coalesce(advice, format('Give from_position => %s for the events since the takeover.', gap.up_to + 1)),
         'See docs/managed.md, "Replays after a takeover".');
 BEGIN
-    IF NOT only_warn AND (has_start OR (SELECT min(l.position) FROM outbox.log l) <= gap.after) THEN
+    IF NOT only_warn AND outbox.takeover_is_refused(gap, has_start) THEN
         RAISE no_data_found USING MESSAGE = lack, DETAIL = facts, HINT = remedy;
     END IF;
     RAISE WARNING USING MESSAGE = lack, DETAIL = facts, HINT = remedy;
@@ -2432,7 +2451,8 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('owner', 'ALL', 'bridge_gap', '1.4.0'),
     ('owner', 'ALL', 'bridge_record_gap', '1.4.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{check_own_turn, takeover_within, report_takeover}'::name[]), '1.8.0';
+SELECT 'owner', 'ALL', unnest('{check_own_turn, takeover_within, takeover_is_refused, report_takeover}'::name[]),
+       '1.8.0';
 
 -- ---- sql/install/replay/takeovers.sql
 
@@ -2469,7 +2489,8 @@ BEGIN
         'after', after, 'up_to', job.takeover_position, 'from_time', job.takeover_from_time, 'to_time', job.to_time,
         'aggregate_type', encode(convert_to(job.aggregate_type, 'UTF8'), 'hex'),
         'aggregate_id', encode(convert_to(job.aggregate_id, 'UTF8'), 'hex'),
-        'event_type', encode(convert_to(job.event_type, 'UTF8'), 'hex')));
+        'event_type', encode(convert_to(job.event_type, 'UTF8'), 'hex'),
+        'by_aggregate', job.takeover_by_aggregate));
 END $$;
 COMMENT ON FUNCTION outbox.takeover_request IS 'what a replay asks the source about the events after a position';
 CREATE FUNCTION outbox.logged_copy(event_id uuid, occurred_at timestamptz, "position" bigint, up_to bigint)
@@ -2520,16 +2541,9 @@ COMMENT ON FUNCTION outbox.takeover_counts IS
 CREATE FUNCTION outbox.takeover_survey(job outbox.replay_job)
 RETURNS TABLE (event_type text, events bigint, bytes bigint, first_position bigint, last_position bigint,
                first_time timestamptz, last_time timestamptz)
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    answer jsonb := '{"reached": 0}';
-BEGIN
-    WHILE (answer->'reached')::bigint < job.takeover_position LOOP
-        SELECT outbox.ask_source(r.conninfo, r.request::text) INTO answer
-        FROM outbox.takeover_request(job, 'survey', (answer->'reached')::bigint) r;
-        RETURN QUERY SELECT * FROM outbox.takeover_counts(job, answer);
-    END LOOP;
-END $$;
+LANGUAGE c VOLATILE STRICT AS 'MODULE_PATHNAME', 'outbox_library_version';
+UPDATE pg_catalog.pg_proc SET prosrc = 'outbox_takeover_survey'
+WHERE pronamespace = 'outbox'::pg_catalog.regnamespace AND proname = 'takeover_survey' AND prosrc = 'outbox_library_version';
 COMMENT ON FUNCTION outbox.takeover_survey IS
 'what a replay would take from the source, in any number of rows for each event type';
 CREATE FUNCTION outbox.survey_with_takeovers(job outbox.replay_job)
@@ -2545,7 +2559,8 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     ORDER BY grouping(s.event_type) DESC, s.event_type
 $$;
 COMMENT ON FUNCTION outbox.survey_with_takeovers IS 'outbox.replay_survey() for a replay that also reads the source';
-CREATE FUNCTION outbox.ask_horizon(job outbox.replay_job, OUT whole_from timestamptz, OUT lack text)
+CREATE FUNCTION outbox.ask_horizon(
+    job outbox.replay_job, OUT whole_from timestamptz, OUT lack text, OUT by_aggregate boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     state text := (SELECT b.state FROM outbox.bridge_status b);
@@ -2559,6 +2574,7 @@ BEGIN
     SELECT outbox.ask_source(r.conninfo, r.request::text) INTO horizon
     FROM outbox.takeover_request(job, 'horizon', 0) r;
     whole_from := coalesce((horizon->>'up_to')::timestamptz + interval '1 us', '-infinity');
+    by_aggregate := horizon @> '{"by_aggregate": true}';
     lack := format(CASE horizon->>'cause'
         WHEN 'trimmed' THEN 'The source has removed events from up to %s, and removes more as they grow old.'
         WHEN 'older kit' THEN 'The source has no ce-sequence for events from before its kit was updated at %s.'
@@ -2568,9 +2584,38 @@ EXCEPTION WHEN connection_exception THEN
     lack := format('The source cannot be asked for them: %s.', rtrim(SQLERRM, '.'));
 END $$;
 COMMENT ON FUNCTION outbox.ask_horizon IS 'the first time from which the source can replay all published events';
+CREATE FUNCTION outbox.report_horizon(
+    job outbox.replay_job, gap outbox.bridge_gap, whole_from timestamptz, lack text, only_warn boolean)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    kept_from timestamptz := (SELECT clock_timestamp() - b.keep + interval '15 min' FROM outbox.bridge_source b);
+    first_time timestamptz := least(greatest(whole_from, date_trunc('second', kept_from)),
+                                    gap.ended_at + interval '1 us');
+    is_refused boolean := outbox.takeover_is_refused(gap, job.has_start);
+    effect text;
+    advice text;
+BEGIN
+    IF NOT is_refused AND whole_from <= least(gap.ended_at, job.to_time) THEN
+        RAISE WARNING USING MESSAGE = format('the replay begins at %s', whole_from),
+            DETAIL = 'It also sends the events that other sidecars have published since then. ' || lack,
+            HINT = 'Give a later from_time to send fewer. See docs/managed.md, "Replays after a takeover".';
+        RETURN;
+    END IF;
+    effect := CASE WHEN NOT is_refused THEN 'The replay leaves them out.'
+                   WHEN only_warn THEN 'The replay would be refused.' END;
+    advice := concat(
+        CASE WHEN whole_from = 'infinity' THEN 'Call again when the source can be asked. Until then, '
+             ELSE 'With what the source has, ' END,
+        CASE WHEN first_time > job.to_time THEN 'no from_time works with this to_time.'
+             ELSE format('a replay is whole with from_time => %L or later.', first_time) END);
+    PERFORM outbox.report_takeover(gap, job.has_start, only_warn, concat_ws(' ', effect, lack), advice);
+END $$;
+COMMENT ON FUNCTION outbox.report_horizon IS
+'refuses a replay that begins before the source''s horizon, or says where it begins instead';
 CREATE FUNCTION outbox.plan_takeovers(INOUT job outbox.replay_job, only_warn boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
+    rewound_at timestamptz := (SELECT b.rewound_at FROM outbox.bridge_source b);
     gap outbox.bridge_gap;
     horizon record;
 BEGIN
@@ -2581,14 +2626,22 @@ BEGIN
     END IF;
     horizon := outbox.ask_horizon(job);
     IF horizon.whole_from > job.from_time THEN
-        PERFORM outbox.report_takeover(gap, job.has_start, only_warn, horizon.lack,
-                                       least(horizon.whole_from, gap.ended_at + interval '1 us'));
+        PERFORM outbox.report_horizon(job, gap, horizon.whole_from, horizon.lack, only_warn);
     END IF;
-    IF horizon.whole_from <= gap.ended_at THEN
-        job.takeover_position := (SELECT max(g.up_to) FROM outbox.bridge_gap g);
-        job.takeover_from_time := greatest(job.from_time, horizon.whole_from);
-        job.from_position := 1;
-        job.to_position := greatest(job.to_position, job.takeover_position);
+    IF horizon.whole_from > least(gap.ended_at, job.to_time) THEN
+        RETURN;
+    END IF;
+    job.takeover_position := (SELECT max(g.up_to) FROM outbox.bridge_gap g);
+    job.takeover_from_time := greatest(job.from_time, horizon.whole_from);
+    job.takeover_by_aggregate := horizon.by_aggregate;
+    -- The positions so far are those of the log's events in the time range, if it has any.
+    job.from_position := least(CASE WHEN job.from_position <= job.to_position THEN job.from_position END,
+                               (SELECT min(g.after) + 1 FROM outbox.bridge_gap g WHERE g.ended_at >= job.from_time));
+    job.to_position := greatest(job.to_position, job.takeover_position);
+    IF rewound_at >= job.takeover_from_time THEN
+        RAISE WARNING USING MESSAGE = 'the replay may lack events that other sidecars have published',
+            DETAIL = format('At %s, the source had been set back, and may have lost some.', rewound_at),
+            HINT = 'See docs/failures.md, "Source rewound".';
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.plan_takeovers IS
@@ -2602,8 +2655,8 @@ END $$;
 COMMENT ON FUNCTION outbox.replay_needs_source IS 'for the bridge''s worker: whether trimming should wait for a replay';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{has_published, takeover_request, logged_copy, not_logged, takeover_counts,
-                                takeover_survey, survey_with_takeovers, ask_horizon, plan_takeovers,
-                                replay_needs_source}'::name[]), '1.8.0';
+                                takeover_survey, survey_with_takeovers, ask_horizon, report_horizon,
+                                plan_takeovers, replay_needs_source}'::name[]), '1.8.0';
 
 -- ---- sql/install/bridge/queues.sql
 
@@ -2621,7 +2674,8 @@ COMMENT ON COLUMN outbox.erasures.erased_at IS 'when the last call began';
 COMMENT ON COLUMN outbox.erasures.erased_by IS 'who made that call';
 COMMENT ON COLUMN outbox.erasures.at_source IS 'whether the source of the bridge has confirmed the erasure';
 COMMENT ON COLUMN outbox.erasures.call IS 'the id by which the source knows the call';
-COMMENT ON COLUMN outbox.erasures.source_cut IS 'the ids of the events that the source has yet to erase';
+COMMENT ON COLUMN outbox.erasures.source_cut IS
+'the ids of the events that the source has yet to erase, or the position that a spare has learned from it';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('monitor', 'SELECT', 'erasures', '1.2.0');
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'erased_from', NULL, '1.2.0');
@@ -2649,6 +2703,59 @@ SELECT 'owner', 'ALL', unnest('{erase_record, erase_data, erase_step}'::name[]),
 
 -- ---- sql/install/erase/bridge.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge_erased(answer jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    highest bigint := coalesce(pg_sequence_last_value('outbox.position'), 0);
+    lowest bigint := (SELECT min(l.position) FROM outbox.log l);
+    confirmed uuid := answer#>>'{erased, call}';
+    reached uuid := answer#>>'{erased, ids, 1999}';
+    e record;
+BEGIN
+    UPDATE outbox.erasures r SET source_cut = coalesce(r.source_cut, '{}') || jsonb_build_object('after', reached)
+    WHERE NOT r.at_source AND r.call = confirmed AND reached IS NOT NULL;
+    -- Some of the events may have arrived during the call. From now on none can.
+    FOR e IN
+        UPDATE outbox.erasures r SET at_source = true, source_cut = NULL, position = greatest(r.position, (
+            SELECT max(v.position) FROM outbox.erase_events(
+                jsonb_build_object('type', r.aggregate_type, 'id', r.aggregate_id, 'position', highest)) v
+            WHERE v.event_id::text IN (SELECT jsonb_object_keys(r.source_cut->'ids'))))
+        WHERE NOT r.at_source AND r.call = confirmed AND reached IS NULL
+        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at,
+                  r.erased_by AS by, r.call
+    LOOP
+        PERFORM outbox.erase_record(to_jsonb(e));
+    END LOOP;
+    -- RESERVE makes positions rise from one sidecar to the next, so another one's position holds for this log too.
+    -- A spare may not have reached it yet, but needs it to replay the other's events after a takeover.
+    FOR e IN
+        INSERT INTO outbox.erasures AS r
+        SELECT DISTINCT ON (x.type, x.id) outbox.from_hex(x.type), outbox.from_hex(x.id),
+               least(coalesce(x.position, 0), highest), x.at, outbox.from_hex(x.by), true, x.call,
+               CASE WHEN x.position > highest THEN jsonb_build_object('position', x.position) END
+        FROM jsonb_to_recordset(answer->'erasures')
+            x (type text, id text, position bigint, at timestamptz, by text, call uuid)
+        ORDER BY x.type, x.id, x.position DESC NULLS LAST, x.at DESC
+        ON CONFLICT ON CONSTRAINT erasures_pkey DO UPDATE
+        SET position = greatest(r.position, excluded.position), erased_at = greatest(r.erased_at, excluded.erased_at),
+            source_cut = CASE WHEN excluded.source_cut->'position' > coalesce(r.source_cut->'position', '0')
+                              THEN coalesce(r.source_cut, '{}') || excluded.source_cut ELSE r.source_cut END
+        WHERE r.position < excluded.position OR r.erased_at < excluded.erased_at
+        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at,
+                  r.erased_by AS by, r.call
+    LOOP
+        IF e.position >= lowest THEN
+            PERFORM outbox.erase_record(to_jsonb(e)), outbox.erase_data(to_jsonb(e));
+        END IF;
+    END LOOP;
+    -- This sidecar's own call removes and counts its parked messages itself.
+    IF answer ? 'erasures' THEN
+        PERFORM outbox.bridge_erase_parked(x) FROM jsonb_array_elements(answer->'erasures') x
+        WHERE (coalesce(x->>'part_of', x->>'call')::uuid = confirmed) IS NOT TRUE
+          AND (EXISTS (SELECT FROM outbox.parked_message p WHERE (p.message).aggregate_type IS NULL)
+               OR outbox.from_hex(x->>'id') IN (SELECT (p.message).aggregate_id FROM outbox.parked_message p));
+    END IF;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{bridge_erasures, bridge_erased}'::name[]), '1.2.0'
 UNION ALL SELECT 'owner', 'ALL', unnest('{ask_source, erase_ask_source}'::name[]), '1.3.0'

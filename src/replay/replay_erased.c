@@ -18,10 +18,10 @@
 
 #define OF_JOB_SOURCE "SELECT *, outbox.aggregate_hash(aggregate_type, aggregate_id) FROM outbox.erased_from($1)"
 
-/* The positions of other sidecars are exact too, but lie before the log. */
+/* The positions of other sidecars are exact too, but lie before the log. A spare notes those above its own apart. */
 #define ACROSS_TAKEOVERS \
-	"SELECT aggregate_type, aggregate_id, position, -9e18::bigint, outbox.aggregate_hash(aggregate_type, aggregate_id)" \
-	" FROM outbox.erasures WHERE position > 0"
+	"SELECT aggregate_type, aggregate_id, greatest(position, (source_cut->'position')::bigint), -9e18::bigint," \
+	" outbox.aggregate_hash(aggregate_type, aggregate_id) FROM outbox.erasures"
 
 /* An aggregate's events are erased up to this position, and up to this time. */
 typedef struct Erased

@@ -102,18 +102,16 @@ fail_for_format(void)
 			 errhint("Run outbox-source.sql on the source again.")));
 }
 
-/* Returns the source's answer as jsonb. Inside a transaction. */
-static Datum
-parse_answer(void)
+Datum
+outbox_replay_page_answer(void)
 {
 	Datum answer = outbox_text_datum(outbox_source_value(0, SOURCE_ANSWER));
 
 	return DirectFunctionCall1(jsonb_in, CStringGetDatum(TextDatumGetCString(answer)));
 }
 
-/* Returns the position that an answer has reached, which lies after the given one. Inside SPI. */
-static int64
-reached_after(Datum answer, int64 after)
+int64
+outbox_replay_page_reached(Datum answer, int64 after)
 {
 	Oid type = JSONBOID;
 
@@ -139,12 +137,12 @@ outbox_replay_page_count(const OutboxReplayJob *job, int64 *reached, int64 *coun
 		outbox_replay_begin();
 
 		Oid types[] = {UUIDOID, JSONBOID};
-		Datum values[] = {UUIDPGetDatum(&job->batch_id), parse_answer()};
+		Datum values[] = {UUIDPGetDatum(&job->batch_id), outbox_replay_page_answer()};
 
 		outbox_spi_run("SELECT sum(c.events)::bigint FROM outbox.replay_job j, outbox.takeover_counts(j, $2) c WHERE j.batch_id = $1",
 					   lengthof(types), types, values);
 		*count += DatumGetInt64(outbox_spi_result(1, Int64GetDatum(0)));
-		*reached = reached_after(values[1], *reached);
+		*reached = outbox_replay_page_reached(values[1], *reached);
 		outbox_replay_end();
 	}
 	MemoryContextSwitchTo(caller);
@@ -270,7 +268,7 @@ take_page(const OutboxReplayJob *job, OutboxReplayPage *page)
 	int64 after = page->reached;
 
 	outbox_replay_begin();
-	page->reached = reached_after(parse_answer(), after);
+	page->reached = outbox_replay_page_reached(outbox_replay_page_answer(), after);
 	MemoryContextSwitchTo(page->memory);
 	page->rows = palloc(outbox_source_rows() * sizeof(OutboxRow));
 	for (int at = 1; at < outbox_source_rows(); at++)

@@ -66,6 +66,12 @@ typedef struct OutboxReplayPage
 extern bool outbox_replay_page_read(const OutboxReplayJob *job, OutboxReplayPage *page);
 extern void outbox_replay_page_count(const OutboxReplayJob *job, int64 *reached, int64 *count);
 
+/* Returns the answer of the source's last read as jsonb. Inside a transaction. */
+extern Datum outbox_replay_page_answer(void);
+
+/* Returns the position that an answer has reached, which lies after the given one. Inside SPI. */
+extern int64 outbox_replay_page_reached(Datum answer, int64 after);
+
 /* Returns why the source cannot be read, or NULL. */
 extern const char *outbox_replay_page_trouble(void);
 extern void outbox_replay_page_disconnect(void);

@@ -32,7 +32,8 @@ COMMENT ON COLUMN outbox.erasures.erased_at IS 'when the last call began';
 COMMENT ON COLUMN outbox.erasures.erased_by IS 'who made that call';
 COMMENT ON COLUMN outbox.erasures.at_source IS 'whether the source of the bridge has confirmed the erasure';
 COMMENT ON COLUMN outbox.erasures.call IS 'the id by which the source knows the call';
-COMMENT ON COLUMN outbox.erasures.source_cut IS 'the ids of the events that the source has yet to erase';
+COMMENT ON COLUMN outbox.erasures.source_cut IS
+'the ids of the events that the source has yet to erase, or the position that a spare has learned from it';
 
 -- The log's positions are exact. An archive may have higher ones that a restored database has forgotten, and those of
 -- a query may mean anything.

@@ -37,8 +37,9 @@ CREATE TABLE outbox.replay_job (
     stored           text,                          -- for each stream: events, first sequence, its time, name
     not_due          bigint      NOT NULL DEFAULT 0,
     note             text,
-    takeover_position  bigint,                      -- the source gives what the log lacks up to this position,
-    takeover_from_time timestamptz                  -- from this time on
+    takeover_position     bigint,                   -- the source gives what the log lacks up to this position,
+    takeover_from_time    timestamptz,              -- from this time on,
+    takeover_by_aggregate boolean                   -- and finds it by its index of the aggregates
 );
 COMMENT ON TABLE outbox.replay_job IS 'replays that were asked for; read it through outbox.replays and outbox.replay_progress';
 
@@ -110,7 +111,8 @@ SELECT j.batch_id, j.state, j.requested_by, j.requested_at, j.source,
        CASE WHEN (SELECT r.rolsuper FROM pg_catalog.pg_roles r WHERE r.rolname = current_user)
             THEN CASE j.source WHEN 'clickhouse' THEN pg_catalog.regexp_replace(j.source_text, '//.*@', '//***@') ELSE j.source_text END END AS source_text,
        j.subject, j.event_type, j.aggregate_type, j.aggregate_id,
-       nullif(j.from_time, '-infinity') AS from_time, nullif(j.to_time, 'infinity') AS to_time, j.from_position, j.to_position,
+       nullif(coalesce(j.takeover_from_time, j.from_time), '-infinity') AS from_time,
+       nullif(j.to_time, 'infinity') AS to_time, j.from_position, j.to_position,
        pg_catalog.regexp_replace(j.target_url, '//[^,]*@', '//***@', 'g') AS target_url,
        coalesce(j.target_stream, CASE WHEN NOT EXISTS (SELECT FROM outbox.routing) THEN pg_catalog.current_setting('outbox.stream') END) AS target_stream, j.target_prefix, j.rate,
        j.total, j.done, j.repeated, j.runs, j.position_reached, j.time_reached,

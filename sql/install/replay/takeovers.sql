@@ -37,7 +37,8 @@ BEGIN
         'after', after, 'up_to', job.takeover_position, 'from_time', job.takeover_from_time, 'to_time', job.to_time,
         'aggregate_type', encode(convert_to(job.aggregate_type, 'UTF8'), 'hex'),
         'aggregate_id', encode(convert_to(job.aggregate_id, 'UTF8'), 'hex'),
-        'event_type', encode(convert_to(job.event_type, 'UTF8'), 'hex')));
+        'event_type', encode(convert_to(job.event_type, 'UTF8'), 'hex'),
+        'by_aggregate', job.takeover_by_aggregate));
 END $$;
 COMMENT ON FUNCTION outbox.takeover_request IS 'what a replay asks the source about the events after a position';
 
@@ -91,20 +92,10 @@ $$;
 COMMENT ON FUNCTION outbox.takeover_counts IS
 'what a replay takes from the part of the source that an answer has counted, for each event type';
 
--- A dry run is a statement of its caller, so the caller's transaction stays open while the source counts.
 CREATE FUNCTION outbox.takeover_survey(job outbox.replay_job)
 RETURNS TABLE (event_type text, events bigint, bytes bigint, first_position bigint, last_position bigint,
                first_time timestamptz, last_time timestamptz)
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    answer jsonb := '{"reached": 0}';
-BEGIN
-    WHILE (answer->'reached')::bigint < job.takeover_position LOOP
-        SELECT outbox.ask_source(r.conninfo, r.request::text) INTO answer
-        FROM outbox.takeover_request(job, 'survey', (answer->'reached')::bigint) r;
-        RETURN QUERY SELECT * FROM outbox.takeover_counts(job, answer);
-    END LOOP;
-END $$;
+LANGUAGE c VOLATILE STRICT AS 'MODULE_PATHNAME', 'outbox_takeover_survey';
 COMMENT ON FUNCTION outbox.takeover_survey IS
 'what a replay would take from the source, in any number of rows for each event type';
 
@@ -123,7 +114,8 @@ $$;
 COMMENT ON FUNCTION outbox.survey_with_takeovers IS 'outbox.replay_survey() for a replay that also reads the source';
 
 -- "whole_from" is infinity if the source cannot be asked. "lack" says why it is not -infinity.
-CREATE FUNCTION outbox.ask_horizon(job outbox.replay_job, OUT whole_from timestamptz, OUT lack text)
+CREATE FUNCTION outbox.ask_horizon(
+    job outbox.replay_job, OUT whole_from timestamptz, OUT lack text, OUT by_aggregate boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     state text := (SELECT b.state FROM outbox.bridge_status b);
@@ -137,6 +129,7 @@ BEGIN
     SELECT outbox.ask_source(r.conninfo, r.request::text) INTO horizon
     FROM outbox.takeover_request(job, 'horizon', 0) r;
     whole_from := coalesce((horizon->>'up_to')::timestamptz + interval '1 us', '-infinity');
+    by_aggregate := horizon @> '{"by_aggregate": true}';
     lack := format(CASE horizon->>'cause'
         WHEN 'trimmed' THEN 'The source has removed events from up to %s, and removes more as they grow old.'
         WHEN 'older kit' THEN 'The source has no ce-sequence for events from before its kit was updated at %s.'
@@ -147,11 +140,43 @@ EXCEPTION WHEN connection_exception THEN
 END $$;
 COMMENT ON FUNCTION outbox.ask_horizon IS 'the first time from which the source can replay all published events';
 
--- Where the source cannot serve the range whole, the takeover is reported as for a verify. If that is only a warning,
--- the job takes what the source has from the time on from which it is whole, so no aggregate gets a hole.
+-- Trimming moves the horizon all the time, so the hint names a time that the source keeps for 15 minutes more.
+-- The time since the takeover needs no source.
+CREATE FUNCTION outbox.report_horizon(
+    job outbox.replay_job, gap outbox.bridge_gap, whole_from timestamptz, lack text, only_warn boolean)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    kept_from timestamptz := (SELECT clock_timestamp() - b.keep + interval '15 min' FROM outbox.bridge_source b);
+    first_time timestamptz := least(greatest(whole_from, date_trunc('second', kept_from)),
+                                    gap.ended_at + interval '1 us');
+    is_refused boolean := outbox.takeover_is_refused(gap, job.has_start);
+    effect text;
+    advice text;
+BEGIN
+    IF NOT is_refused AND whole_from <= least(gap.ended_at, job.to_time) THEN
+        RAISE WARNING USING MESSAGE = format('the replay begins at %s', whole_from),
+            DETAIL = 'It also sends the events that other sidecars have published since then. ' || lack,
+            HINT = 'Give a later from_time to send fewer. See docs/managed.md, "Replays after a takeover".';
+        RETURN;
+    END IF;
+    effect := CASE WHEN NOT is_refused THEN 'The replay leaves them out.'
+                   WHEN only_warn THEN 'The replay would be refused.' END;
+    advice := concat(
+        CASE WHEN whole_from = 'infinity' THEN 'Call again when the source can be asked. Until then, '
+             ELSE 'With what the source has, ' END,
+        CASE WHEN first_time > job.to_time THEN 'no from_time works with this to_time.'
+             ELSE format('a replay is whole with from_time => %L or later.', first_time) END);
+    PERFORM outbox.report_takeover(gap, job.has_start, only_warn, concat_ws(' ', effect, lack), advice);
+END $$;
+COMMENT ON FUNCTION outbox.report_horizon IS
+'refuses a replay that begins before the source''s horizon, or says where it begins instead';
+
+-- If the horizon only gives a warning, the job takes what the source has from the time on from which it is whole,
+-- so no aggregate gets a hole.
 CREATE FUNCTION outbox.plan_takeovers(INOUT job outbox.replay_job, only_warn boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
+    rewound_at timestamptz := (SELECT b.rewound_at FROM outbox.bridge_source b);
     gap outbox.bridge_gap;
     horizon record;
 BEGIN
@@ -162,14 +187,22 @@ BEGIN
     END IF;
     horizon := outbox.ask_horizon(job);
     IF horizon.whole_from > job.from_time THEN
-        PERFORM outbox.report_takeover(gap, job.has_start, only_warn, horizon.lack,
-                                       least(horizon.whole_from, gap.ended_at + interval '1 us'));
+        PERFORM outbox.report_horizon(job, gap, horizon.whole_from, horizon.lack, only_warn);
     END IF;
-    IF horizon.whole_from <= gap.ended_at THEN
-        job.takeover_position := (SELECT max(g.up_to) FROM outbox.bridge_gap g);
-        job.takeover_from_time := greatest(job.from_time, horizon.whole_from);
-        job.from_position := 1;
-        job.to_position := greatest(job.to_position, job.takeover_position);
+    IF horizon.whole_from > least(gap.ended_at, job.to_time) THEN
+        RETURN;
+    END IF;
+    job.takeover_position := (SELECT max(g.up_to) FROM outbox.bridge_gap g);
+    job.takeover_from_time := greatest(job.from_time, horizon.whole_from);
+    job.takeover_by_aggregate := horizon.by_aggregate;
+    -- The positions so far are those of the log's events in the time range, if it has any.
+    job.from_position := least(CASE WHEN job.from_position <= job.to_position THEN job.from_position END,
+                               (SELECT min(g.after) + 1 FROM outbox.bridge_gap g WHERE g.ended_at >= job.from_time));
+    job.to_position := greatest(job.to_position, job.takeover_position);
+    IF rewound_at >= job.takeover_from_time THEN
+        RAISE WARNING USING MESSAGE = 'the replay may lack events that other sidecars have published',
+            DETAIL = format('At %s, the source had been set back, and may have lost some.', rewound_at),
+            HINT = 'See docs/failures.md, "Source rewound".';
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.plan_takeovers IS
@@ -186,5 +219,5 @@ COMMENT ON FUNCTION outbox.replay_needs_source IS 'for the bridge''s worker: whe
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{has_published, takeover_request, logged_copy, not_logged, takeover_counts,
-                                takeover_survey, survey_with_takeovers, ask_horizon, plan_takeovers,
-                                replay_needs_source}'::name[]), '1.8.0';
+                                takeover_survey, survey_with_takeovers, ask_horizon, report_horizon,
+                                plan_takeovers, replay_needs_source}'::name[]), '1.8.0';

@@ -3,10 +3,12 @@
 use strict;
 use warnings;
 
+use List::Util qw(uniq);
 use OutboxBridge;
 use OutboxReplay;
 use OutboxSource;
 use OutboxTest;
+use PostgreSQL::Test::Utils;
 use Test::More;
 
 my $nats = OutboxNats->start;
@@ -84,7 +86,8 @@ app(q{
 	BEGIN; SELECT outbox.enqueue('order', '1', 'undone', '{}'); ROLLBACK;
 	SELECT count(outbox.enqueue_text('file', 'big', 'large', repeat(md5(i::text), 12500)))
 	FROM generate_series(1, 25) i;
-	SELECT count(outbox.enqueue('order', (i % 50)::text, 'changed', to_jsonb(i))) FROM generate_series(1, 700) i});
+	SELECT count(outbox.enqueue('order', (i % 50)::text, 'changed', to_jsonb(i))) FROM generate_series(1, 700) i;
+	SELECT count(outbox.enqueue('order', 'busy', 'changed', to_jsonb(i))) FROM generate_series(1, 3000) i});
 wait_finished($source, 4) or die 'not published';
 $writer->query_safe('COMMIT');
 on(q{SELECT outbox.discard('too large', event_type => 'discarded')});
@@ -119,20 +122,44 @@ wait_finished($source, 2) or die 'not published';
 # ------------------------------------------------- a sidecar with an older log
 
 $second->stop;
+my $return = app('SELECT now()');
 $first->start;
 $node = $first;
 wait_bridge($node, 'postgres', q{state = 'active'}) or die 'no takeover';
-on(q{SELECT * FROM outbox.erase('gone', '3')});
 put($source, 1, 'first_again');
 wait_finished($source, 2) or die 'not published';
+
+# By now the bridge has taken the dead letter back, which restarts all workers, also that of an erasure.
+on(q{SELECT * FROM outbox.erase('gone', '3')});
 replays(q{aggregate_type => 'order'}, [ grep { $_->{subject} =~ /^outbox\.order\./ } originals() ],
 	'on a volume that comes back');
 replays(q{event_type => 'redriven'}, [ grep { type_of($_) eq 'redriven' } originals() ],
 	'its dead letter that another sidecar has published');
+replays("subject => 'outbox.order.>', from_time => '$middle', to_time => '$return'",
+	[ grep { type_of($_) =~ /^(unreported|second)$/ } originals() ], 'the time around the takeover');
+cmp_ok(on('SELECT from_position FROM outbox.replays ORDER BY requested_at DESC LIMIT 1'),
+	'>', 2000, 'the job does not read the log before that');
+
+# This spare learns of an erasure. The source keeps the payload, as if a failover had lost that erasure.
+bridge_to($third, 'postgres', $source);
+wait_bridge($third, 'postgres', q{state = 'waiting'}) or die 'no spare';
+app(q{SELECT outbox.enqueue('gone', '4', 'kept', '{}')});
+wait_finished($source, 2) or die 'not published';
+on(q{SELECT * FROM outbox.erase('gone', '4')});
+wait_for_query($third, 'postgres', q{SELECT count(*) = 1 FROM outbox.erasures WHERE aggregate_id = '4'});
+source_sql($source, 'owner', q{
+	UPDATE outbox.source_event SET payload_kind = 'j', payload = '{}' WHERE event_type = 'kept'});
+app(q{SELECT outbox.enqueue('gone', '4', 'anew', '{}')});
+wait_finished($source, 2) or die 'not published';
 
 # --------------------------------------------------- a sidecar with an empty log
 
 take_over($third);
+my $id = start_replay($node, 'postgres', q{aggregate_type => 'gone', aggregate_id => '4', } . target());
+check_replay($id, [ grep { type_of($_) eq 'anew' } $nats->dump('OUTBOX') ],
+	'an erasure holds that the sidecar has learned as a spare');
+source_sql($source, 'owner', q{UPDATE outbox.source_event SET payload_kind = 'e' WHERE aggregate_type = 'gone'
+	AND aggregate_id = '4'});
 on(q{CREATE ROLE operator LOGIN; SELECT outbox.grant_operator('operator')});
 
 # The stream has kept the first copy of that event, and the source knows the position of the second.
@@ -150,6 +177,9 @@ replays(q{aggregate_type => U&'caf\00e9', aggregate_id => U&'\00fc', event_type 
 	'names in another encoding');
 replays(q{aggregate_type => 'order', aggregate_id => '7'},
 	[ grep { attribute($_, 'partitionkey') eq 'order/7' } @all ], 'an aggregate');
+replays(q{aggregate_type => 'order', aggregate_id => 'busy'},
+	[ grep { attribute($_, 'partitionkey') eq 'order/busy' } @all ], 'an aggregate of several pages');
+is(on(q{SELECT events FROM outbox.replay(aggregate_type => 'order', aggregate_id => U&'\20ac')}), 0, 'a foreign id');
 replays("aggregate_type => 'order', from_time => '$middle'",
 	[ grep { type_of($_) =~ /^(unreported|second|first_again)$/ } @all ], 'a start');
 replays("event_type => 'late', to_time => '$middle'", [ grep { type_of($_) eq 'late' } @all ], 'an end');
@@ -166,13 +196,28 @@ my $request = on(q{
 cmp_ok(source_sql($source, 'sidecar', "SELECT sum(length(payload)) FROM outbox.source_read('$request')"),
 	'<', 1400000, 'a page ends at its limit in bytes');
 
+my ($found, $fetched) = split /\n/, source_sql($source, 'sidecar', on(q{
+	SELECT format($$
+		BEGIN;
+		SELECT count(payload) FROM outbox.source_read(%L);
+		SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relname = 'source_event';
+		COMMIT$$, r.request || '{"bytes": 1000000, "whole": true}')
+	FROM outbox.replay_job j, outbox.takeover_request(j, 'events', 0) r WHERE j.aggregate_id = '7'}));
+is("$found $fetched", '44 88', 'for one aggregate, the source reads no other events');
+
+my $offset = -s $source->logfile;
+on(q{SELECT outbox.replay(subject => 'outbox.order.>')});
+my @backends = slurp_file($source->logfile, $offset) =~ /\[(\d+)\].*parameters: .*"replay": "details"/gi;
+cmp_ok(scalar @backends, '>', 1, 'a dry run counts in parts');
+is(scalar uniq(@backends), 1, 'on one connection');
+
 # ---------------------------------------------------------------- interruptions
 
 my @recent = grep { type_of($_) =~ /^(unreported|second|first_again)$/ } @all;
 
 # Another sidecar works for a while.
 on('SELECT outbox.pause()');
-my $id = start_replay($node, 'postgres', "from_time => '$middle', " . target());
+$id = start_replay($node, 'postgres', "from_time => '$middle', " . target());
 wait_for_query($node, 'postgres', "SELECT total IS NOT NULL FROM outbox.replays WHERE batch_id = '$id'");
 is(on("SELECT total, done FROM outbox.replays WHERE batch_id = '$id'"), '6|0', 'a job knows its total beforehand');
 wait_bridge($node, 'postgres', 'saved') or die 'not saved';

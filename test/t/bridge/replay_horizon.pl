@@ -1,4 +1,4 @@
-# What the source keeps for replays. A replay is whole, or says that it is not and names the first time that would work.
+# What the source keeps for replays. A replay is whole, or says that it is not and names a time that would work.
 
 use strict;
 use warnings;
@@ -95,6 +95,25 @@ is(owner(q{
 	SELECT * FROM outbox.source_runs(0, 2000);
 	ROLLBACK}), "2|1\n10|28|975", 'runs that follow each other are joined, and a repeated report adds no event');
 
+my $plan = q{SELECT outbox.source_replay_plan('{"aggregate_type": "61", "aggregate_id": "62"}')->'by_aggregate'};
+is(owner(qq{
+	BEGIN;
+	$plan;
+	SELECT outbox.enqueue('a', 'b', 'c', '{}') FROM generate_series(1, 50000) \\g /dev/null
+	$plan;
+	ROLLBACK}), "true\nfalse", 'a large aggregate is not read by its index');
+
+my $find = q{outbox.source_find_aggregate('{"aggregate_type": "61", "aggregate_id": "62", "from_time": "-infinity"}'};
+is(owner(qq{
+	BEGIN;
+	SELECT outbox.enqueue('a', 'b', 'c', '{}') \\g /dev/null
+	INSERT INTO outbox.source_sent
+	SELECT p, now(), ARRAY[CASE p WHEN 20000 THEN e.n ELSE 0 END], ARRAY[p], '{1}'
+	FROM generate_series(1, 25000) p, outbox.source_event e;
+	SELECT up_to, found_events ? '20000' FROM $find, 0, 30000);
+	SELECT up_to, found_events ? '20000' FROM $find, 19999, 30000);
+	ROLLBACK}), "19999|f\n30000|t", 'the search for an aggregate passes over many reports in parts');
+
 # ------------------------------------------------------------------- trimming
 
 start_sidecar();
@@ -106,18 +125,21 @@ start_sidecar();
 is(warnings(''), '', 'a source that has trimmed nothing serves all of its time');
 
 on('SELECT outbox.pause()');
-my $id = start(q{from_time => '2020-01-01',});
+my @ids = map { start("from_time => '2020-01-01', $_") } '', q{aggregate_type => 'order', aggregate_id => '1',};
+my $each_job = 'FROM unnest(ARRAY[' . join(', ', map { "'$_'::uuid" } @ids) . ']) id';
 age(10);
 sweep();
 is(owner('SELECT count(*) FROM outbox.source_event'), 4, 'trimming waits for a replay');
-on("SELECT outbox.replay_cancel('$id')");
+on("SELECT outbox.replay_cancel(id) $each_job");
 sweep();
 ok(wait_source($source, 'c d'), 'but not for a cancelled one');
-on("SELECT outbox.resume(), outbox.replay_resume('$id')");
-ending($id);
+on("SELECT outbox.resume(), outbox.replay_resume(id) $each_job");
+like(ending($ids[1]), qr/^stopped .*has removed events/, 'a replay of one aggregate notices what was trimmed');
+on("SELECT outbox.replay_cancel('$ids[1]')");
+ending($ids[0]);
 like(on(q{SELECT detail || remedy FROM outbox.health() WHERE reason = 'replay_stopped'}),
-	qr/has removed events before they were sent.*Start a new replay/, 'which then stops');
-on("SELECT outbox.replay_cancel('$id')");
+	qr/has removed events before they were sent.*Start a new replay/, 'and so does any other');
+on("SELECT outbox.replay_cancel('$ids[0]')");
 
 start_sidecar('7 days');
 my ($state, $text) = outcome(q{from_time => now() - interval '2 days',});
@@ -125,8 +147,23 @@ is($state, 'P0002', 'a trimmed range is refused, although keep is longer now');
 my ($time) = $text =~ /from_time => ('[^']+')/ or die "no time in: $text";
 is(replayed(start("from_time => $time,")), 'c d', 'the time in the hint works');
 is((outcome("from_time => timestamptz $time - interval '1 us',"))[0], 'P0002', 'and is the first that does');
-like(warnings(''), qr/WARNING: .*from_time => \Q$time/s, 'without a start, a replay warns and names that time');
-is(replayed(start('')), 'c d', 'and sends what the source has');
+
+my ($begin) = warnings('') =~ /WARNING: +the replay begins at (.*)\nDETAIL: +It also sends/;
+is("'$begin'", $time, 'without a start, a replay says where it begins');
+my $id = start('');
+is(replayed($id), 'c d', 'it sends what the source has');
+is(on("SELECT quote_literal(from_time) FROM outbox.replays WHERE batch_id = '$id'"), $time, 'its job has that time');
+like((outcome("from_time => '2020-01-01', to_time => timestamptz $time - interval '1 h',"))[1],
+	qr/no from_time works(?!.*from_time =>)/s, 'a range that ends before that time gets no from_time');
+
+# Under steady traffic, each sweep removes events up to the age of keep.
+start_sidecar('1 day');
+my ($lasting) = (outcome(q{from_time => '2020-01-01',}))[1] =~ /from_time => ('[^']+')/;
+my $horizon = owner('SELECT up_to FROM outbox.source_horizon');
+owner(q{SELECT outbox.source_move_horizon('trimmed', now() - interval '1 day' + interval '10 min')});
+is(replayed(start("from_time => $lasting,")), 'c d', 'the time in the hint still works after ten minutes of trimming');
+owner("UPDATE outbox.source_horizon SET up_to = '$horizon'");
+start_sidecar('7 days');
 
 # ---------------------------------------------------- a resend and an erasure
 
@@ -168,6 +205,9 @@ wait_bridge($node, 'postgres', q{state = 'active' AND rewound_at IS NOT NULL}) o
 on('SELECT outbox.resume()');
 like(ending($id), qr/^stopped .*set back/, 'a job stops if its source is set back');
 is(replayed(start("from_time => $time,")), 'c d e f', 'a new one reads the restored source, and the log');
+like(warnings("from_time => $time"), qr/WARNING: .*may lack events.*set back/s, 'it warns of what the source has lost');
+on('SELECT outbox.forget_bridge_alarm()');
+is(warnings("from_time => $time"), '', 'until the alarm is ended');
 
 # --------------------------------------------------------- without the source
 
@@ -179,8 +219,9 @@ is_deeply(
 	[qw(00000 55000 40001)], 'a detached copy refuses a replay, and a source that has lost receipts puts it off');
 on('SELECT outbox.unbridge()');
 ($state, $text) = outcome("from_time => $time,");
-like("$state $text", qr/^P0002 .*bridge is removed/s, 'without a bridge, the range is refused');
+like("$state $text", qr/^P0002 .*bridge is removed.*Call again/s, 'without a bridge, the range is refused');
 is((outcome(''))[0], '00000', 'and a replay of the log alone is not');
+like(warnings(''), qr/WARNING: .*The replay leaves them out/s, 'but says what it lacks');
 
 check_no_crash($node);
 done_testing();

@@ -84,7 +84,8 @@ publish('e');
 replace_sidecar();
 $time = is_refused(qr/sidecar before 1\.8\.0/, 'it notices the events of an older sidecar');
 is(replayed("from_time => $time,"), 'e', 'and serves those after them');
-like(($new->psql('postgres', 'SELECT outbox.replay()'))[2], qr/WARNING: .*\Q$time/s, 'a replay without a start warns');
+my ($begin) = ($new->psql('postgres', 'SELECT outbox.replay()'))[2] =~ /WARNING: +the replay begins at (.*)/;
+is("'$begin'", $time, 'a replay without a start warns');
 is(replayed(''), 'e', 'and leaves no hole in an aggregate');
 
 check_no_crash($_) foreach $old, $new;
