@@ -61,24 +61,32 @@ BEGIN ATOMIC
 END;
 COMMENT ON FUNCTION outbox.html_failure IS 'a handler''s error if the caller may read it, or else who may';
 
--- Each state has a limit of its own, so that none hides another. Messages that are only parked behind one are left out.
+-- Each state of each subscription has a limit of its own, so that none hides another. The latest failures come first,
+-- because health() names the latest. Messages that are only parked behind one are left out.
 CREATE FUNCTION outbox.html_messages(caller oid) RETURNS text
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
 BEGIN ATOMIC
-    WITH listed AS (
-        (SELECT f.id, f.stream, f.durable, f.event_id, f.aggregate_type, f.aggregate_id, f.event_type, f.attempts,
-                'failing' AS state, f.next_attempt_at, f.last_error
-         FROM outbox.failing_messages f WHERE f.error_code IS NOT NULL ORDER BY f.id LIMIT 50)
+    WITH ranked AS (
+        SELECT m.id, row_number() OVER (PARTITION BY m.subscription, m.last_error IS NULL
+                                        ORDER BY m.failed_at DESC, m.id) <= 50 AS is_listed
+        FROM outbox.queued_message m WHERE NOT m.parked AND m.failed_at IS NOT NULL
         UNION ALL
-        (SELECT p.id, p.stream, p.durable, p.event_id, p.aggregate_type, p.aggregate_id, p.event_type, p.attempts,
-                'parked', NULL, p.last_error
-         FROM outbox.parked_messages p WHERE p.attempts > 0 OR p.error_code = '38000' ORDER BY p.id LIMIT 50)
+        SELECT p.id, row_number() OVER (PARTITION BY p.stream, p.durable ORDER BY p.id) <= 50
+        FROM outbox.parked_messages p WHERE p.attempts > 0 OR p.error_code = '38000'
+    ), listed AS (
+        SELECT f.id, f.stream, f.durable, f.event_id, f.aggregate_type, f.aggregate_id, f.event_type, f.attempts,
+               CASE WHEN f.error_code IS NULL THEN 'waiting' ELSE 'failing' END AS state, f.next_attempt_at,
+               f.last_error
+        FROM outbox.failing_messages f WHERE f.id = ANY (ARRAY(SELECT r.id FROM ranked r WHERE r.is_listed))
         UNION ALL
-        (SELECT f.id, f.stream, f.durable, f.event_id, f.aggregate_type, f.aggregate_id, f.event_type, f.attempts,
-                'waiting', f.next_attempt_at, NULL
-         FROM outbox.failing_messages f WHERE f.error_code IS NULL ORDER BY f.id LIMIT 50))
-    SELECT '<h3>Failing, parked and snoozed messages</h3><p class="note">The oldest 50 of each, without those behind '
-        'them. A snoozed message is shown as waiting. An error can quote data, so only the handler''s role and roles '
+        SELECT p.id, p.stream, p.durable, p.event_id, p.aggregate_type, p.aggregate_id, p.event_type, p.attempts,
+               'parked', NULL, p.last_error
+        FROM outbox.parked_messages p WHERE p.id = ANY (ARRAY(SELECT r.id FROM ranked r WHERE r.is_listed)))
+    SELECT '<h3>Failing, parked and snoozed messages</h3><p class="note">Up to 50 of each for a consumer, without '
+        'those behind them. '
+        || (SELECT CASE WHEN count(*) > 0 THEN outbox.html_number(count(*)) || ' more not listed. ' ELSE '' END
+            FROM ranked r WHERE NOT r.is_listed)
+        || 'A snoozed message is shown as waiting. An error can quote data, so only the handler''s role and roles '
         'with <code>outbox.grant_reader()</code> get it here.</p>' || outbox.html_table(x.l,
         (SELECT string_agg(outbox.html_row(x.l,
                     ARRAY[outbox.html_name(m.stream || '/' || m.durable), outbox.html_name(m.aggregate_type),

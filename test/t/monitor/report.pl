@@ -149,6 +149,23 @@ foreach my $case (
 	is(join(' ', grep { $seen =~ /$_/ } @errors), $expected, "$role, $statements: gets the errors '$expected'");
 	is(join(' ', grep { $seen !~ /$hidden{$_}/ } @errors), $expected, '... and is told who may read the others');
 }
+
+# The handler of one queue is broken, and then the other has one more failure of each kind.
+ask(<<'SQL', 'queues');
+SELECT outbox.put_message('bills', 'order', 'n' || i, 'broken', '{}') FROM generate_series(1, 120) i;
+SELECT outbox.give_back('bills', event_id, attempt, 'no', '1 h') FROM outbox.receive('bills', 120);
+SELECT outbox.park_message('bills', event_id) FROM outbox.failing_messages WHERE event_type = 'broken' LIMIT 60;
+SELECT outbox.subscribe_queue('OUTBOX', 'mails', subject => 'outbox.mail.>');
+SELECT outbox.put_message('mails', 'order', id, 'sent', '{}') FROM unnest('{x, y}'::text[]) id;
+SELECT outbox.give_back('mails', event_id, attempt, 'no', '1 h') FROM outbox.receive('mails', 2);
+SELECT outbox.park_message('mails', event_id) FROM outbox.failing_messages WHERE aggregate_id = 'y';
+SQL
+my $crowded = ask('SELECT outbox.report_html()', 'queues') =~ s/(<[^>]*>)+/|/gr;
+my $named = ask(q{SELECT substring(detail FROM 'event (\S+)') FROM outbox.health()
+	WHERE reason = 'subscription_failing' AND detail ~ 'bills'}, 'queues');
+like($crowded, qr/\|x\|sent\|1\|failing\|.*\|y\|sent\|1\|parked\|/s, "one queue's failures do not hide another's");
+like($crowded, qr/\|failing\|[\d :-]+\|$named\|/, 'the event that health() names is listed');
+like($crowded, qr/ 32 more not listed/, 'and the page says how many are not');
 ask('DROP DATABASE queues WITH (FORCE)');
 
 # A sidecar has such a copy of each subscription that fills a queue of its source.
