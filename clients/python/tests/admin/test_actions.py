@@ -1,5 +1,6 @@
 """What the actions do, also beside handlers and colleagues."""
 
+import pytest
 from staff import LIST, notices
 
 from pg_outbox.django_admin import _confirming
@@ -15,7 +16,7 @@ def test_a_question_names_the_event_and_changes_nothing(billing, staff):
 
 def test_a_retry_makes_just_the_chosen_messages_due(billing, staff):
     billing.failing("1")
-    billing.snoozed("2")
+    billing.failing("2")
     billing.parked("3", "paid", "shipped")
     billing.parked("4")
     billing.failing("5")
@@ -23,6 +24,15 @@ def test_a_retry_makes_just_the_chosen_messages_due(billing, staff):
     assert said == ["Retried 4 messages.", "Also retried 1 message of the same aggregates."]
     assert billing.handle_all() == ["1 placed", "2 placed", "3 placed", "3 paid", "3 shipped"]
     assert staff.history() == [(f"order {name}", "Retried.") for name in ("1 placed", "2 placed", "3 placed", "3 paid")]
+
+
+def test_a_retry_ends_a_snooze(billing, staff):
+    if billing.sql("SELECT to_regproc('outbox.snooze_message')") == [(None,)]:
+        pytest.skip("this release cannot snooze")
+    billing.snoozed("1")
+    billing.snoozed("2")
+    assert staff.act("retry", "1 placed") == ["Retried 1 message."]
+    assert billing.handle_all() == ["1 placed"]
 
 
 def test_all_that_a_filter_finds_can_be_retried(billing, new_queue, staff, monkeypatch):
@@ -114,3 +124,25 @@ def test_a_lock_that_lasts_undoes_the_whole_action(billing, staff):
         colleague.rollback()
     assert "nothing was changed" in said and "lock timeout" in said
     assert (staff.states(), staff.history()) == ([("1 placed", "Failing"), ("2 placed", "Parked")], [])
+
+
+def test_the_parked_messages_of_a_handler_in_sql_are_retried_and_discarded(billing, staff):
+    if not billing.sql("SELECT 1 FROM pg_extension WHERE extname = 'outbox'"):
+        pytest.skip("the kit has no handlers in SQL")
+    billing.sql("CREATE FUNCTION handle(outbox.message) RETURNS void LANGUAGE sql AS ''")
+    billing.sql("SET ROLE app; SELECT outbox.subscribe('OUTBOX', 'in_sql', 'handle'); RESET ROLE")
+    try:
+        # No worker runs here, so the messages are parked by hand.
+        billing.sql("""
+            INSERT INTO outbox.parked_message (subscription, error_code, last_error, attempts,
+                message.event_id, message.aggregate_type, message.aggregate_id, message.event_type)
+            SELECT s.id, '22012', 'division by zero', 5, gen_random_uuid(), 'order', i::text, 'placed'
+            FROM outbox.subscription s, generate_series(1, 3) i WHERE s.durable = 'in_sql'""")
+        assert staff.states() == [(f"{number} placed", "Parked") for number in (1, 2, 3)]
+        assert "division by zero" in staff.details("1 placed")
+        assert staff.act("retry", "1 placed") == ["Retried 1 message."]
+        assert staff.act("discard", "2 placed") == ["Discarded 1 message."]
+        left = billing.sql("SELECT aggregate_id, retry FROM outbox.parked_messages ORDER BY id")
+        assert left == [("1", True), ("3", False)]
+    finally:
+        billing.sql("SELECT outbox.unsubscribe('OUTBOX', 'in_sql', forget => true); DROP FUNCTION handle")
