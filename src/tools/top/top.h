@@ -187,7 +187,7 @@ typedef struct TopSnapshot
 	PGresult   *results[TOP_RESULTS];
 	TopServer	server;
 	TopViewId	view;
-	char		filter[256];	/* aggregate type that the rows are of; empty: all */
+	char		filter[256];	/* the rows' aggregate type, or in "failing" the start of their event ids; empty: all */
 	double		at;				/* the server's clock, seconds */
 } TopSnapshot;
 
@@ -390,6 +390,7 @@ typedef struct TopState
 	int			first;			/* row shown first */
 	int			scroll;			/* of details and help */
 	char		filter[256];
+	bool		is_typing;		/* keys go into the filter */
 	bool		paused;
 	bool		details;
 	bool		help;
@@ -399,6 +400,7 @@ typedef struct TopState
 	bool		interactive;
 	const TopAction *action;
 	int			followed;		/* row of a new result that is to stay chosen; -1: none */
+	bool		has_lost_row;	/* the chosen event has left the list, so none is chosen */
 
 	/* Found out while the frame is made. */
 	int			rows;

@@ -327,6 +327,7 @@ static const char *const help_lines[] = {
 	"up, down, PgUp, PgDn, Home, End, j, k   choose a row",
 	"Enter        open a type's subjects, their dead letters, or a row's details",
 	"Esc          back",
+	"/            find a failing or parked message by the start of its event id",
 	"R P D        retry, park or discard the chosen message, after a question",
 	"R D          redrive or discard the chosen dead letter, after a question",
 	"< >          sort by the previous or next column",
@@ -387,9 +388,11 @@ add_keys(TopFrame *frame, const TopState *state, const TopSnapshot *now)
 	{
 		top_clean(state->filter, filter, sizeof(filter));
 		top_clip(filter, filter, sizeof(filter), 30);
-		put(&parts, TOP_WARN "type %s", filter);
+		put(&parts, TOP_WARN "%s %s", state->view == TOP_FAILING ? "event" : "type", filter);
 	}
-	if (state->rows > state->page && !state->help && !state->details)
+	if (state->has_lost_row && state->rows > 0 && !state->help)
+		put(&parts, TOP_WARN "Your row has gone: choose one");
+	else if (state->rows > state->page && !state->help && !state->details)
 		put(&parts, TOP_BOLD "row %d of %d", state->chosen + 1, state->rows);
 	put(&parts, "q quit");
 	put(&parts, "? help");
@@ -401,6 +404,8 @@ add_keys(TopFrame *frame, const TopState *state, const TopSnapshot *now)
 		put(&parts, TOP_BOLD "R" TOP_PLAIN " redrive  " TOP_BOLD "D" TOP_PLAIN " discard");
 	if (has_row && !state->details && (state->view == TOP_FAILING || state->view == TOP_DEAD))
 		put(&parts, "Enter details");
+	if (!state->help && !state->details && state->view == TOP_FAILING)
+		put(&parts, "/ find");
 	put(&parts, "space %s", state->paused ? "resume" : "pause");
 	if (!state->help && !state->details)
 	{
@@ -432,15 +437,33 @@ add_figures(TopFrame *frame, const TopState *state, const TopSnapshot *now, cons
 		add_spark(frame, now);
 }
 
+/* Names the view, and says if rows are left out. In a pipe, another line would move those that programs read. */
+static void
+add_heading(TopFrame *frame, const TopState *state, const TopSnapshot *now)
+{
+	const char *value = top_field(now->results[TOP_ROWS], 0, "unlisted");
+	double		unlisted = value == NULL || now->view != state->view ? 0 : strtod(value, NULL);
+	const char *title = top_views[state->view].title;
+
+	if (state->interactive)
+	{
+		add_tabs(frame, state, &now->server);
+		if (unlisted > 0 && !state->details)
+			top_frame_add(frame, TOP_WARN "%s more not listed." TOP_PLAIN " Press / to find an event by its id.",
+						  top_number(unlisted).text);
+	}
+	else if (unlisted > 0)
+		top_frame_add(frame, "%s: %s more not listed", title, top_number(unlisted).text);
+	else
+		top_frame_add(frame, "%s:", title);
+}
+
 static void
 add_view(TopFrame *frame, TopState *state, const TopSnapshot *now, const TopSnapshot *before)
 {
 	const char *lack = top_server_lacks(&now->server, state->view);
 
-	if (state->interactive)
-		add_tabs(frame, state, &now->server);
-	else
-		top_frame_add(frame, "%s:", top_views[state->view].title);
+	add_heading(frame, state, now);
 	top_frame_paragraph(frame, state->action->has_succeeded ? TOP_GOOD : TOP_WARN, state->action->answer);
 	if (lack != NULL)
 	{
@@ -481,6 +504,8 @@ top_frame_make(TopFrame *frame, TopState *state, const TopSnapshot *now, const T
 		top_frame_add(frame, "%s", "");
 	if (asks)
 		add_replies(frame, state->action);
+	else if (state->is_typing)
+		top_frame_add(frame, "Event id: " TOP_BOLD "%s_" TOP_PLAIN "  Enter done  Esc cancel", state->filter);
 	else
 		add_keys(frame, state, now);
 }

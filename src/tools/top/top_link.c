@@ -344,7 +344,7 @@ top_link_work(TopLink *link)
 	}
 }
 
-/* Of an idle link only. filter: an aggregate type; empty: none. */
+/* Of an idle link only. The filter is that of TopSnapshot. */
 void
 top_link_ask(TopLink *link, TopViewId view, const char *filter)
 {

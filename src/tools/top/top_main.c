@@ -24,6 +24,7 @@
 #define LEAST_HEIGHT 8
 #define ESCAPE 27
 #define DELETE 127
+#define EVENT_ID_LENGTH 36
 
 static volatile sig_atomic_t interrupted = 0;
 static volatile sig_atomic_t resized = 0;
@@ -112,10 +113,14 @@ static void
 take_snapshot(Top *top, TopSnapshot *taken)
 {
 	TopState   *state = &top->state;
+	bool		has_acted = top->action.answer[0] != '\0' && top->action.has_succeeded;
 
 	/* A key acts on the chosen row, so a refresh must not put another one under the cursor. */
 	if (top->now != NULL && state->chosen_source >= 0 && (taken->view == TOP_FAILING || taken->view == TOP_DEAD))
+	{
 		state->chosen_source = state->followed = top_same_row(top->now, state->chosen_source, taken);
+		state->has_lost_row = state->followed < 0 && !has_acted;
+	}
 	/* rates want a distance: a snapshot taken for another view at once doesn't make one */
 	if (top->now != NULL && top->now->view != taken->view && taken->at - top->now->at < 0.5)
 		top_snapshot_free(top->now);
@@ -181,7 +186,7 @@ first_snapshot(Top *top)
 
 /* ---------------------------------------------------------------------- keys */
 
-/* Another view, of an aggregate type or of all. */
+/* Another view, or the same with another filter. */
 static void
 go_to(Top *top, TopViewId view, const char *filter)
 {
@@ -194,7 +199,7 @@ go_to(Top *top, TopViewId view, const char *filter)
 	strcpy(state->filter, chosen);
 	state->chosen = state->first = state->scroll = 0;
 	state->chosen_source = state->followed = -1;
-	state->details = state->help = false;
+	state->details = state->help = state->has_lost_row = false;
 	top->asked_other = true;
 }
 
@@ -247,8 +252,44 @@ go_back(Top *top)
 
 	if (state->help || state->details)
 		state->help = state->details = false;
+	else if (state->filter[0] != '\0' && state->view == TOP_FAILING)
+		go_to(top, TOP_FAILING, "");
 	else if (state->filter[0] != '\0')
 		go_to(top, state->view == TOP_DEAD ? TOP_SUBJECTS : TOP_TYPES, state->view == TOP_DEAD ? state->filter : "");
+}
+
+static void
+begin_search(Top *top)
+{
+	if (top->state.view != TOP_FAILING)
+		return;
+	go_to(top, TOP_FAILING, "");
+	top->state.is_typing = true;
+}
+
+/* The list follows each key of a search. */
+static void
+type_into_search(Top *top, int key)
+{
+	TopState   *state = &top->state;
+	size_t		length = strlen(state->filter);
+
+	if (key == KEY_ENTER || key == '\r' || key == '\n')
+	{
+		state->is_typing = false;
+		return;
+	}
+	if (key == ESCAPE)
+	{
+		state->is_typing = false;
+		length = 0;
+	}
+	else if ((key == DELETE || key == KEY_BACKSPACE || key == '\b') && length > 0)
+		length--;
+	else if (key > ' ' && key < DELETE && length < EVENT_ID_LENGTH)
+		state->filter[length++] = (char) key;
+	state->filter[length] = '\0';
+	go_to(top, TOP_FAILING, state->filter);
 }
 
 static void
@@ -256,6 +297,8 @@ move_by(TopState *state, int rows)
 {
 	int		   *what = state->help || state->details ? &state->scroll : &state->chosen;
 
+	if (what == &state->chosen)
+		state->has_lost_row = false;
 	*what += rows;
 	if (*what < 0)
 		*what = 0;
@@ -342,6 +385,9 @@ handle_key(Top *top, int key)
 			state->help = !state->help;
 			state->scroll = 0;
 			break;
+		case '/':
+			begin_search(top);
+			break;
 		case '<':
 			sort_by(state, -1);
 			break;
@@ -394,7 +440,9 @@ take_key(Top *top, int key)
 
 	if (key == KEY_RESIZE)
 		return;
-	if (!top_action_is_open(action))
+	if (top->state.is_typing)
+		type_into_search(top, key);
+	else if (!top_action_is_open(action))
 	{
 		action->answer[0] = '\0';
 		handle_key(top, key);

@@ -82,7 +82,7 @@ bool
 top_server_read(TopServer *server, const PGresult *facts)
 {
 	bool		has_own_views = has_fact(facts, "some of own_parked_messages");
-	bool		is_consumer = has_own_views && !has_fact(facts, "calls health");
+	bool		is_consumer = has_own_views && has_fact(facts, "calls retry_parked") && !has_fact(facts, "calls health");
 
 	*server = (TopServer) {
 		.is_source = !has_fact(facts, "extension"),
@@ -115,12 +115,13 @@ top_server_lacks(const TopServer *server, TopViewId view)
 }
 
 #define MESSAGE_COLUMNS \
-	"id, stream, durable, event_id, aggregate_type, aggregate_id, event_type, attempts, error_code, last_error"
+	"id, stream, durable, event_id, aggregate_type, aggregate_id, event_type, attempts, error_code, last_error, retry"
 
 /*
  * Puts the relations "parked" and "failing" before a query. They have the same
- * columns, and the messages that the role may see. The query may go on with
- * further common table expressions. The caller frees the text; NULL: out of memory.
+ * columns, and the messages that the role may see. A third, "bridge", has a row
+ * on a sidecar. The query may go on with further common table expressions.
+ * The caller frees the text; NULL: out of memory.
  */
 char *
 top_with_messages(const TopServer *server, const char *query)
@@ -137,10 +138,22 @@ top_with_messages(const TopServer *server, const char *query)
 				 "   SELECT " MESSAGE_COLUMNS ", NULL::timestamptz AS next_attempt_at,"
 				 "     attempts = 0 AND error_code <> '38000' AS is_behind"
 				 "   FROM outbox.%sparked_messages"
-				 " ), failing AS NOT MATERIALIZED (%s) %s",
-				 own, failing, query) < 0)
+				 " ), failing AS NOT MATERIALIZED (%s), bridge AS (SELECT %s) %s",
+				 own, failing, server->has_bridge_status ? "FROM outbox.bridge_status" : "WHERE false", query) < 0)
 		return NULL;
 	return text;
+}
+
+/* Puts the filter in the place of "%s", if the query has one. The caller frees the text; NULL: out of memory. */
+static char *
+with_filter(const char *query, const char *filter)
+{
+	const char *place = strstr(query, "%s");
+	char	   *text;
+
+	if (place == NULL)
+		return strdup(query);
+	return asprintf(&text, "%.*s%s%s", (int) (place - query), query, filter, place + 2) < 0 ? NULL : text;
 }
 
 /* The query of a view's rows. The caller frees it; NULL: out of memory. */
@@ -149,16 +162,17 @@ rows_query(const TopServer *server, TopViewId id, const char *filter)
 {
 	const TopView *view = &top_views[id];
 	const char *query = server->has_stream_status || view->old_query == NULL ? view->query : view->old_query;
-	const char *place = strstr(query, "%s");
+	char	   *filtered;
 	char	   *text;
 
 	if (top_server_lacks(server, id) != NULL)
 		return strdup(NOTHING);
-	if (view->reads_messages)
-		return top_with_messages(server, query);
-	if (place == NULL)
-		return strdup(query);
-	return asprintf(&text, "%.*s%s%s", (int) (place - query), query, filter, place + 2) < 0 ? NULL : text;
+	filtered = with_filter(query, filter);
+	if (filtered == NULL || !view->reads_messages)
+		return filtered;
+	text = top_with_messages(server, filtered);
+	free(filtered);
+	return text;
 }
 
 static const char *

@@ -189,7 +189,10 @@ top_question_make(TopFrame *frame, const TopAction *action)
 
 /* ------------------------------------------------------------------- answers */
 
-/* The functions only make an event due. Whether it then succeeds is not known here. */
+/*
+ * The functions only make an event due. Whether it then succeeds is not known here.
+ * No view shows a discard that waits for the relay, and that wins over a later redrive.
+ */
 static void
 say_success(TopAction *action, long count)
 {
@@ -202,7 +205,8 @@ say_success(TopAction *action, long count)
 	else if (action->verb == VERB_DISCARD || action->verb == VERB_DISCARD_DEAD)
 		snprintf(out, size, "Discarded event %s.", id.text);
 	else if (action->verb == VERB_REDRIVE)
-		snprintf(out, size, "Redrove event %s: %s will be sent again.", id.text, counted(count, "event").text);
+		snprintf(out, size, "Asked to redrive event %s: %s will be sent again, unless somebody has just discarded it.",
+				 id.text, counted(count, "event").text);
 	else if (action->verb == VERB_RETRY_ALL)
 		snprintf(out, size, "%s will be tried again.", counted(count, "message").text);
 	else

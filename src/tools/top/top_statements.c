@@ -19,14 +19,14 @@
 
 /* The views don't tell which messages are behind one that names no aggregate, so "behind" is null then. */
 static const char look_at_message[] =
-	" SELECT m.state, m.attempts, s.handler IS NULL AS is_queue, s.poison_policy,"
+	" SELECT m.state, m.attempts, m.retry, s.handler IS NULL AS is_queue, s.poison_policy,"
 	"   (SELECT count(*) FROM parked WHERE " BEHIND_IT " HAVING $5 IS NOT NULL AND $6 IS NOT NULL) AS behind,"
 	"   (SELECT count(*) FROM parked p WHERE p.durable = $3 AND p.stream = ANY (ARRAY("
 	"        SELECT o.stream FROM outbox.subscriptions o"
 	"        WHERE o.durable = $3 AND (o.stream = $2 OR o.route = s.route)))) AS in_queue"
-	" FROM (SELECT 'parked' AS state, attempts FROM parked WHERE " THIS_MESSAGE
+	" FROM (SELECT 'parked' AS state, attempts, retry FROM parked WHERE " THIS_MESSAGE
 	"       UNION ALL"
-	"       SELECT CASE WHEN error_code IS NULL THEN 'waiting' ELSE 'failing' END, attempts"
+	"       SELECT CASE WHEN error_code IS NULL THEN 'waiting' ELSE 'failing' END, attempts, retry"
 	"       FROM failing WHERE " THIS_MESSAGE " LIMIT 1) m,"
 	"   outbox.subscriptions s"
 	" WHERE " OF_SUBSCRIPTION;
@@ -37,6 +37,9 @@ static const char look_behind[] =
 	" FROM parked WHERE " BEHIND_IT " ORDER BY id LIMIT 1";
 
 #define IF_PARKED(call) " SELECT " call " FROM parked WHERE " THIS_MESSAGE " LIMIT 1"
+
+/* After a retry, a subscription's message stays parked until its worker has handled it. */
+#define UNLESS_RETRIED(call) " SELECT " call " FROM parked WHERE " THIS_MESSAGE " AND NOT retry LIMIT 1"
 
 /* The functions act only on parked messages, so a failing one is parked first. */
 #define AFTER_PARKING(call) \
@@ -129,7 +132,9 @@ top_act_query(const TopAction *action)
 		case VERB_PARK:
 			return AFTER_PARKING("1");
 		case VERB_DISCARD:
-			return is_parked ? IF_PARKED(DISCARD) : AFTER_PARKING(DISCARD);
+			if (!is_parked)
+				return AFTER_PARKING(DISCARD);
+			return top_fact_is(action, "retry", "t") ? IF_PARKED(DISCARD) : UNLESS_RETRIED(DISCARD);
 		case VERB_REDRIVE:
 			return redrive;
 		case VERB_DISCARD_DEAD:

@@ -286,14 +286,14 @@ top_table_make(TopFrame *frame, TopState *state, const TopSnapshot *now, const T
 	scroll(state, count, page > 0 ? page : 0);
 	for (int i = state->first; i < count && i < state->first + state->page; i++)
 	{
-		add_row(frame, &layout, &rows[i], state->interactive && i == state->chosen);
+		add_row(frame, &layout, &rows[i], state->interactive && i == state->chosen && !state->has_lost_row);
 		if (now->view == TOP_HEALTH && (!state->interactive || i == state->chosen))
 			add_remedy(frame, now, rows[i].source);
 	}
 	if (count == 0)
 		top_frame_add(frame, TOP_DIM "(none)");
-	state->chosen_source = count > 0 ? rows[state->chosen].source : -1;
-	if (shows_failure && count > 0)
+	state->chosen_source = count > 0 && !state->has_lost_row ? rows[state->chosen].source : -1;
+	if (shows_failure && state->chosen_source >= 0)
 		add_failure(frame, now, state->chosen_source);
 	free(rows);
 }

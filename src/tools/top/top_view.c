@@ -10,40 +10,89 @@
 
 #define LISTED_COLUMNS \
 	"id, stream, durable, event_id, aggregate_type, aggregate_id, event_type, attempts, next_attempt_at"
+#define FAILING_STATE "CASE WHEN error_code IS NULL THEN 'waiting' ELSE 'failing' END"
 
 /*
- * Each kind of message has a limit of its own, so that none crowds out another.
- * A message that is only parked behind another one is listed if it is the first
- * of its aggregate, as after a discard.
+ * Reads the chosen messages of these states, and stops after the last. IS TRUE
+ * and the array make the planner hash the ids; a join could read the view once
+ * for each of them.
+ */
+#define ONLY_CHOSEN(states) \
+	" WHERE (id IN (SELECT unnest(ARRAY(SELECT id FROM chosen WHERE state IN (" states "))))) IS TRUE" \
+	" LIMIT (SELECT count(*) FROM chosen WHERE state IN (" states "))"
+#define CHOSEN_PARKED ONLY_CHOSEN("'parked'")
+#define CHOSEN_FAILING ONLY_CHOSEN("'failing'")
+#define CHOSEN_PARKED_OR_BEHIND ONLY_CHOSEN("'parked', 'behind'")
+#define CHOSEN_FAILING_OR_WAITING ONLY_CHOSEN("'failing', 'waiting'")
+
+/*
+ * Each state of each subscription has a limit of its own, so that none crowds
+ * out another. The filter is the start of an event's id, and applies before the
+ * limit. A message that is only parked behind another one is listed if it is
+ * the first of its aggregate, as after a discard.
  *
  * last_error checks the role's rights for each row that has an error, which is
- * slow. So the searches that pass over such rows don't read that column.
+ * slow, and a consumer's views do so before they apply any condition. So the
+ * errors have a search of their own, which gives up at a limit. The messages
+ * that a search finds first are chosen, so that the later ones can end early.
  */
 static const char failing_query[] =
-	", listed AS ("
-	"   (SELECT " LISTED_COLUMNS ", 'parked' AS state, last_error, true AS has_error"
-	"    FROM parked WHERE NOT is_behind LIMIT 200)"
+	", candidates AS ("
+	"   SELECT id, stream, durable, event_id, 'parked' AS state FROM parked WHERE NOT is_behind"
 	"   UNION ALL"
-	"   (SELECT " LISTED_COLUMNS ", 'parked', 'an earlier message of its aggregate has failed', false"
-	"    FROM (SELECT DISTINCT ON (stream, durable, aggregate_type, aggregate_id) *"
-	"          FROM (SELECT " LISTED_COLUMNS ", is_behind FROM parked LIMIT " TOP_MOST_COUNTED_SQL ") p"
-	"          ORDER BY stream, durable, aggregate_type, aggregate_id, id) p"
-	"    WHERE is_behind LIMIT 200)"
+	"   SELECT id, stream, durable, event_id, 'behind'"
+	"   FROM (SELECT DISTINCT ON (stream, durable, aggregate_type, aggregate_id) *"
+	"         FROM (SELECT " LISTED_COLUMNS ", is_behind FROM parked LIMIT " TOP_MOST_COUNTED_SQL ") p"
+	"         ORDER BY stream, durable, aggregate_type, aggregate_id, id) p"
+	"   WHERE is_behind"
 	"   UNION ALL"
-	"   (SELECT " LISTED_COLUMNS ", 'failing', last_error, true FROM failing WHERE error_code IS NOT NULL LIMIT 200)"
+	"   SELECT id, stream, durable, event_id, " FAILING_STATE " FROM failing"
+	" ), found AS ("
+	"   SELECT state, count(*), (array_agg(id ORDER BY place))[1:200] AS ids"
+	"   FROM (SELECT *, row_number() OVER () AS place FROM candidates) c, (SELECT lower(%s::text) AS start) wanted"
+	"   WHERE start IS NULL OR starts_with(event_id::text, start)"
+	"   GROUP BY stream, durable, state"
+	" ), chosen AS ("
+	"   SELECT state, unnest(ids) AS id FROM found"
+	" ), listed AS ("
+	"   (SELECT " LISTED_COLUMNS ", 'parked' AS state, NOT is_behind AS has_error"
+	"    FROM parked" CHOSEN_PARKED_OR_BEHIND ")"
 	"   UNION ALL"
-	"   (SELECT " LISTED_COLUMNS ", 'waiting', NULL, false"
-	"    FROM (SELECT " LISTED_COLUMNS ", error_code FROM failing LIMIT " TOP_MOST_COUNTED_SQL ") f"
-	"    WHERE error_code IS NULL LIMIT 200)"
+	"   (SELECT " LISTED_COLUMNS ", " FAILING_STATE ", error_code IS NOT NULL"
+	"    FROM failing" CHOSEN_FAILING_OR_WAITING ")"
+	" ), errors AS ("
+	"   SELECT jsonb_object_agg(id, last_error) AS by_id"
+	"   FROM ((SELECT * FROM (SELECT id, last_error FROM parked WHERE NOT is_behind"
+	"                         LIMIT " TOP_MOST_COUNTED_SQL ") p" CHOSEN_PARKED ")"
+	"         UNION ALL"
+	"         (SELECT * FROM (SELECT id, last_error FROM failing WHERE error_code IS NOT NULL"
+	"                         LIMIT " TOP_MOST_COUNTED_SQL ") f" CHOSEN_FAILING ")) e"
 	" ), owners AS MATERIALIZED ("
 	"   SELECT s.stream, s.durable, s.run_as, EXISTS ("
 	"       SELECT FROM pg_roles r WHERE r.rolname = s.run_as AND pg_has_role(r.oid, 'USAGE')) AS is_own"
 	"   FROM outbox.subscriptions s"
 	" )"
 	" SELECT stream || '/' || durable AS subscription, event_id, aggregate_type, aggregate_id, event_type, attempts,"
-	"   state, extract(epoch FROM next_attempt_at - clock_timestamp()) AS next_attempt_in, last_error, id,"
-	"   stream, durable, run_as, is_own, has_error"
+	"   state, extract(epoch FROM next_attempt_at - clock_timestamp()) AS next_attempt_in,"
+	"   CASE WHEN has_error"
+	"        THEN coalesce((SELECT by_id FROM errors) ->> id::text, '(not read, because so many messages have failed)')"
+	"        WHEN state = 'parked' THEN 'an earlier message of its aggregate has failed' END AS last_error,"
+	"   id, stream, durable, run_as, is_own, has_error, (SELECT sum(count - cardinality(ids)) FROM found) AS unlisted"
 	" FROM listed LEFT JOIN owners USING (stream, durable)";
+
+#define DEAD_COLUMNS \
+	"aggregate_type, aggregate_id, event_type, attempts, error_code, state, last_error, failed_at, created_at"
+
+/* The latest dead letters may all be parked behind an older one, so the first of each parked aggregate is added. */
+static const char dead_query[] =
+	"SELECT event_id, extract(epoch FROM clock_timestamp() - failed_at) AS failed_ago, " DEAD_COLUMNS
+	" FROM (SELECT %s::text AS of_type) wanted, LATERAL ("
+	"   SELECT event_id, " DEAD_COLUMNS " FROM outbox.report_dead_letters(200, of_type)"
+	"   UNION"
+	"   (SELECT DISTINCT ON (agg_hash) event_id, " DEAD_COLUMNS " FROM outbox.dead_letters"
+	"    WHERE state = 'parked' AND (of_type IS NULL OR aggregate_type = of_type)"
+	"    ORDER BY agg_hash, position LIMIT 200)) d"
+	" ORDER BY failed_at DESC NULLS LAST, created_at DESC";
 
 const TopView top_views[TOP_VIEWS] = {
 	[TOP_TYPES] = {
@@ -135,8 +184,7 @@ const TopView top_views[TOP_VIEWS] = {
 	[TOP_DEAD] = {
 		.name = "dead",
 		.title = "Dead",
-		.query = "SELECT event_id, extract(epoch FROM pg_catalog.clock_timestamp() - failed_at) AS failed_ago, aggregate_type, aggregate_id, event_type, attempts, error_code, state, last_error, failed_at, created_at"
-				 " FROM outbox.report_dead_letters(200, %s)",
+		.query = dead_query,
 		.keys = 1,
 		.sort = 0,
 		.down = false,
@@ -208,11 +256,12 @@ const TopView top_views[TOP_VIEWS] = {
 		/* A database that is not updated yet lacks two columns, whose names then refer to those of "absent". */
 		.query = " SELECT stream || '/' || durable AS subscription, state, extract(epoch FROM s.lag) AS lag,"
 				 " coalesce(w.counts ->> (stream || '/' || durable), s.not_stored::text) AS waiting,"
-				 " applied, failures, coalesce(p.count, 0) AS parked, last_error"
+				 " applied, failures, CASE WHEN s.is_handled_here THEN coalesce(p.count, 0) END AS parked, last_error"
 				 " FROM (SELECT NULL::interval AS lag, NULL::bigint AS waiting) absent"
 				 " CROSS JOIN LATERAL (SELECT (SELECT pg_catalog.jsonb_object_agg(stream || '/' || durable, waiting)"
 				 " FROM outbox.subscriptions WHERE " TOP_MANY_QUEUED " IS NULL) AS counts) w"
 				 " CROSS JOIN LATERAL (SELECT stream, durable, state, lag, applied, failures, last_error,"
+				 " handler IS NOT NULL OR NOT EXISTS (SELECT FROM bridge) AS is_handled_here,"
 				 " CASE WHEN handler IS NOT NULL THEN pending + held END AS not_stored FROM outbox.subscriptions) s"
 				 " LEFT JOIN (SELECT stream, durable, count(*) FROM parked GROUP BY 1, 2) p USING (stream, durable)",
 		.reads_messages = true,
@@ -235,7 +284,7 @@ const TopView top_views[TOP_VIEWS] = {
 		.title = "Failing",
 		.query = failing_query,
 		.reads_messages = true,
-		.hidden = 5,
+		.hidden = 6,
 		.keys = 2,
 		.sort = 3,
 		.down = true,
@@ -346,6 +395,17 @@ compare_rows(const void *a, const void *b, void *arg)
 	return order->down ? -result : result;
 }
 
+static bool
+has_rates(const TopView *view)
+{
+	for (int i = 0; i < top_view_columns(view); i++)
+	{
+		if (view->columns[i].kind == TOP_RATE || view->columns[i].kind == TOP_BYTE_RATE)
+			return true;
+	}
+	return false;
+}
+
 /* The rows of a snapshot, in order; the caller frees them. NULL: out of memory. */
 TopRow *
 top_rows(const TopSnapshot *now, const TopSnapshot *before, int sort, bool down, int *count)
@@ -354,6 +414,7 @@ top_rows(const TopSnapshot *now, const TopSnapshot *before, int sort, bool down,
 	int			columns = top_view_columns(view);
 	TopRow	   *rows;
 	Order		order = {sort, view->columns[sort].kind == TOP_TEXT, down};
+	bool		compares = has_rates(view) && before != NULL && before->at < now->at;
 
 	*count = PQntuples(now->results[TOP_ROWS]);
 	rows = calloc((size_t) *count + 1, sizeof(TopRow));
@@ -364,7 +425,7 @@ top_rows(const TopSnapshot *now, const TopSnapshot *before, int sort, bool down,
 	}
 	for (int i = 0; i < *count; i++)
 	{
-		int			then = before == NULL || before->at >= now->at ? -1 : top_same_row(now, i, before);
+		int			then = compares ? top_same_row(now, i, before) : -1;
 
 		rows[i].source = i;
 		for (int j = 0; j < columns; j++)

@@ -367,6 +367,23 @@ $terminal->type('y');
 ok(wait_for_query($node, $db, q{SELECT string_agg(name, ' ') FROM handled}, expected => 'b1 c1'), 'and retries the rest');
 $terminal->type('nq');
 $terminal->finish;
+
+ask(q{DELETE FROM repaired; SELECT outbox.enqueue('note', '2', 'd', '{}')});
+wait_for_query($node, $db, q{SELECT string_agg(event_type, ' ') FROM outbox.parked_messages}, expected => 'd');
+ask(q{SELECT outbox.pause_subscription('OUTBOX', 'sql')});
+$terminal = OutboxTerminal->start([ $top, @there, qw(-v failing), $db ]);
+screen_is(qr/^Messages parked 1$/m, 'a paused subscription has a parked message');
+$terminal->type('D');
+screen_is(qr/Discard this message/, 'D asks');
+ask(q{SELECT outbox.retry_parked('OUTBOX', 'sql')});
+$terminal->type('y');
+screen_is(qr/Nothing was changed/, 'and does not discard what a colleague has retried meanwhile');
+$terminal->type('D');
+screen_is(qr/Discard this message/, 'D asks again');
+$terminal->type('y');
+screen_is(qr/Discarded event.*\(none\)/s, 'and an earlier retry is no obstacle');
+$terminal->type('nq');
+$terminal->finish;
 ask(q{SELECT outbox.unsubscribe('OUTBOX', 'sql', forget => true)});
 
 # --- a sidecar has the name of its source

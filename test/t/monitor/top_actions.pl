@@ -156,6 +156,17 @@ foreach my $case (
 	is(states(), $expected, 'and does nothing to any message');
 }
 
+failing(qw(a/1 a/2));
+wait_for_refresh();
+choose($a1, 'failing');
+shows(qr/R retry/, 'a row is chosen');
+park('a/1');
+sql(on_parked('discard_parked', 'a/1'));
+shows(qr/$a2 +parked.*Your row has gone/s, 'a colleague discards it, and leaves its follower in its place');
+press('D?', qr/^Keys/m, 'D asks nothing about that one');
+press('?jD', words('Discard this message?', $a2), 'until it is chosen');
+press('n', qr/^SUBSCRIPTION/m, 'back');
+
 note 'locks';
 failing(qw(a/1 b/1));
 park('b/1');
@@ -232,6 +243,9 @@ press('y', qr/Nothing was changed: .*(?:role|permission)/, "and the server's ref
 is(states(), 'a/1~ b/1!', 'so it has only its own rights');
 sql(q{SELECT outbox.unsubscribe('OUTBOX', 'shipping', forget => true)});
 
+sql('CREATE ROLE analyst LOGIN IN ROLE pg_read_all_data');
+like((plain_top($node, 'analyst'))[2], qr/grant_monitor/, 'a role that only reads all tables is told what it lacks');
+
 if (with_kit())
 {
 	open_top($node, 'monitor');
@@ -243,6 +257,7 @@ if (with_kit())
 		[ 2, '', 'outbox-top: This view is on the sidecar' ], 'also in a pipe');
 	open_top($relay, qw(monitor -v failing));
 	shows(qr/^Queues are on the source$/m, 'the sidecar does not claim that nothing fails');
+	press('9', qr{^OUTBOX/billing +active(?: +\S+){4} +-(?: |$)}m, 'or that its queue has parked nothing');
 }
 
 note "users' text";
@@ -277,6 +292,43 @@ unlike(terminal()->raw, $controls, 'none of it has reached the terminal');
 unlike((plain_top($node, qw(app -v failing)))[1], qr/$controls|\e|xxx/, 'or a pipe, which gets no payload');
 sql("SELECT outbox.unsubscribe('OUTBOX', $queue, forget => true)");
 
+note 'a broken handler beside another queue';
+new_queue(q{subject => 'outbox.order.>'});
+app(q{SELECT outbox.subscribe_queue('OUTBOX', 'mailing', subject => 'outbox.mail.>')});
+foreach my $batch ([ 'billing', 1, 410 ], [ 'mailing', 411, 412 ], [ 'billing', 413, 413 ])
+{
+	my ($name, $first, $last) = @$batch;
+
+	app(qq{
+		SELECT outbox.put_message('$name', 'order', i::text, 'e', '{}', id_of(i::text))
+		FROM generate_series($first, $last) i;
+		SELECT outbox.give_back('$name', event_id, attempt, 'no', '1 hour') FROM outbox.receive('$name', 410);
+		SELECT outbox.park_message('$name', id_of(i::text)) FROM generate_series($first, $last) i WHERE i % 2 = 0});
+}
+my $named = sql(q{SELECT substring(detail FROM 'event (\S+)') FROM outbox.health()
+	WHERE reason = 'subscription_failing' AND detail ~ 'billing'});
+foreach my $role (qw(app operator))
+{
+	my $listed = (plain_top($node, $role, qw(-v failing)))[1];
+	my %rows;
+
+	$rows{"$1 $2"}++ while $listed =~ m{^OUTBOX/(\w+) +\S{36} +(\w+) }mg;
+	is_deeply(\%rows,
+		{ 'billing failing' => 200, 'billing parked' => 200, 'mailing failing' => 1, 'mailing parked' => 1 },
+		"for $role, each queue has its own limit");
+	like($listed, qr/^Failing: 11 more not listed$/m, 'and a pipe is told of the rest');
+	unlike($listed, qr/$named/, 'which has the event that health() names');
+	open_top($node, $role, qw(-v failing));
+	shows(words('11 more not listed. Press /'), 'the screen says so too');
+	press("/qD'%s", words('(none)', "Event id: qD'%s_"), 'what is typed after / is neither a command nor SQL');
+	press('escape', qr/11 more not listed.*q quit/s, 'Esc cancels');
+	press('/' . uc(substr($named, 0, 8)) . "x\x7f\r", qr/\A(?!.*not listed).*$named.*R retry/s, '/ finds that event');
+	press('R', words('Retry this message now?', $named), 'for an action');
+	press('n', qr/Esc back/, 'the search outlasts the question');
+	press('escape', qr/11 more not listed/, 'until Esc');
+}
+sql(q{SELECT outbox.unsubscribe('OUTBOX', 'mailing', forget => true)});
+
 note 'snoozed messages, and a large backlog';
 failing('a/1');
 app(q{SELECT outbox.put_message('billing', 'order', i::text, 'e', '{}') FROM generate_series(1, 250) i;
@@ -297,6 +349,13 @@ foreach my $role (qw(app monitor))
 	wait_for_query($node, 'postgres', "SELECT count(*) = 0 FROM pg_stat_activity WHERE usename = '$role'");
 	cmp_ok(sql($reads) - $before, '<', 21_000, 'no refresh reads the backlog');
 }
+
+sql(q{UPDATE outbox.queued_message SET failed_at = now() - interval '1 hour', last_error = 'old', attempts = 1
+	WHERE id < 0});
+open_top($node, qw(app -v failing));
+shows(qr/20,851 more not listed.*^error +old$/ms, 'the whole backlog has failed');
+press('/' . substr($a1, 0, 13) . "\r", words($a1, 'not read, because', 'R retry'), 'a later error is not searched for');
+close_top();
 
 note 'dead letters';
 sub on_relay { my ($query) = @_; return $relay->safe_psql('postgres', $query) }
@@ -340,7 +399,7 @@ ok(wait_for_query($relay, 'postgres',
 $dead = dead_letter('second');
 shows(qr/ big +second /, 'another dead letter');
 press('R', words('Redrive this dead letter?', $dead, 'follow in order'), 'R asks');
-press('y', words("Redrove event $dead: 1 event will be sent again."), 'and redrives');
+press('y', words("redrive event $dead: 1 event will be sent again, unless", 'discarded'), 'and redrives');
 is(on_relay("SELECT publish_state FROM outbox.events WHERE event_id = '$dead'"), 'pending', 'so it is pending');
 until_dead('second');
 wait_for_refresh();
@@ -361,6 +420,18 @@ $colleague->query_until(qr/waiting/, q{\echo waiting
 press('y', qr/Nothing was changed/, 'while a colleague redrives it');
 $colleague->quit;
 is(on_relay($discards), 1, 'so the event, which is pending again, is not given up');
+
+$relay->append_conf('postgresql.conf', 'outbox.poison_policy = park');
+$relay->reload;
+on_relay('SELECT outbox.resume()');
+wait_for_query($relay, 'postgres', 'SELECT aggregate_id FROM outbox.dead_letters', expected => 'second');
+on_relay(q{SELECT outbox.discard('unwanted', aggregate_id => 'second')});
+sql(q{SELECT outbox.enqueue_text('big', 'third', 'cause', repeat('x', 6000))});
+wait_for_query($relay, 'postgres', q{SELECT state = 'parked' FROM outbox.dead_letters WHERE event_type = 'cause'});
+sql(q{SELECT outbox.enqueue('big', 'third', 'follower', '{}') FROM generate_series(1, 210)});
+wait_for_query($relay, 'postgres', 'SELECT count(*) = 211 FROM outbox.dead_letters');
+is(join(' ', (plain_top($relay, qw(monitor -v dead)))[1] =~ / big +third +(\w+)/g), 'follower ' x 200 . 'cause',
+	'many parked dead letters do not hide their cause');
 
 note 'a commit without an answer';
 $holder->quit;
