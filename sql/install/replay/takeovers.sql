@@ -164,7 +164,7 @@ BEGIN
     advice := concat(
         CASE WHEN whole_from = 'infinity' THEN 'Call again when the source can be asked. Until then, '
              ELSE 'With what the source has, ' END,
-        CASE WHEN first_time > job.to_time THEN 'no from_time works with this to_time.'
+        CASE WHEN first_time > job.to_time THEN 'no from_time works with this to_time, or only for a few more minutes.'
              ELSE format('a replay is whole with from_time => %L or later.', first_time) END);
     PERFORM outbox.report_takeover(gap, job.has_start, only_warn, concat_ws(' ', effect, lack), advice);
 END $$;
