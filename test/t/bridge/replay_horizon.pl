@@ -69,15 +69,17 @@ sub age
 		UPDATE outbox.source_horizon SET up_to = up_to - interval '$hours h'});
 }
 
-# A new lease begins a new sweep.
+# The restart ends a request that was made before. An answer that is on its way brings the old sweep back, so that is
+# removed until a new one has begun.
 sub sweep
 {
-	my $began = on('SELECT now()');
-
-	on(q{UPDATE outbox.bridge_source SET progress = progress - 'sweep'});
 	$node->restart;
-	return wait_for_query($node, 'postgres',
-		"SELECT (progress#>>'{sweep, began}')::timestamptz > '$began' FROM outbox.bridge_source");
+
+	my $is_new = sprintf(q{(progress#>>'{sweep, began}')::timestamptz > '%s'}, on('SELECT now()'));
+
+	return wait_for_query($node, 'postgres', qq{
+		WITH removal AS (UPDATE outbox.bridge_source SET progress = progress - 'sweep' WHERE NOT $is_new)
+		SELECT $is_new FROM outbox.bridge_source});
 }
 
 # ---------------------------------------------------------------- the record
