@@ -437,7 +437,7 @@ add_figures(TopFrame *frame, const TopState *state, const TopSnapshot *now, cons
 		add_spark(frame, now);
 }
 
-/* Names the view, and says if rows are left out. In a pipe, another line would move those that programs read. */
+/* Names the view. Only a terminal is told of rows that are left out, because programs read the lines of a pipe. */
 static void
 add_heading(TopFrame *frame, const TopState *state, const TopSnapshot *now)
 {
@@ -452,8 +452,6 @@ add_heading(TopFrame *frame, const TopState *state, const TopSnapshot *now)
 			top_frame_add(frame, TOP_WARN "%s more not listed." TOP_PLAIN " Press / to find an event by its id.",
 						  top_number(unlisted).text);
 	}
-	else if (unlisted > 0)
-		top_frame_add(frame, "%s: %s more not listed", title, top_number(unlisted).text);
 	else
 		top_frame_add(frame, "%s:", title);
 }

@@ -19,6 +19,7 @@
 #include "tools/top/top.h"
 
 #define FIRST_WAIT_US 1000000
+#define LONGEST_REST_US 10000000
 #define PLAIN_WIDTH 200
 #define LEAST_WIDTH 30
 #define LEAST_HEIGHT 8
@@ -39,6 +40,8 @@ typedef struct Top
 	TopSnapshot *now;
 	TopSnapshot *before;
 	int64_t		next_us;		/* when to ask again */
+	int64_t asked_us; /* when the running refresh began; 0: none runs */
+	bool has_acted; /* the next snapshot is the first after an action */
 	int64_t		taken;			/* snapshots */
 	bool		asked_other;	/* the rows wanted are those of another view */
 	bool		over;
@@ -91,6 +94,22 @@ wait_for(Top *top, int64_t until_us, bool keys)
 		interrupted = 1;		/* the terminal is gone */
 }
 
+/* After a slow refresh, also a failed one, the server gets as much time to rest as it has worked. */
+static void
+rest_after_refresh(Top *top)
+{
+	int64_t now_us = cli_now_us();
+	int64_t rest_us = now_us - top->asked_us;
+
+	if (top->asked_us == 0 || top->link.state != LINK_IDLE)
+		return;
+	top->asked_us = 0;
+	if (rest_us > LONGEST_REST_US)
+		rest_us = LONGEST_REST_US;
+	if (top->next_us < now_us + rest_us)
+		top->next_us = now_us + rest_us;
+}
+
 static void
 ask_if_due(Top *top)
 {
@@ -105,22 +124,24 @@ ask_if_due(Top *top)
 		state->view = TOP_FAILING;
 	top_link_ask(&top->link, state->view, state->filter);
 	top->asked_other = false;
+	top->asked_us = now_us;
 	top->next_us = now_us + (top->taken == 0 && interval_us > FIRST_WAIT_US ? FIRST_WAIT_US : interval_us);
 	top_link_work(&top->link);
+	rest_after_refresh(top);
 }
 
 static void
 take_snapshot(Top *top, TopSnapshot *taken)
 {
 	TopState   *state = &top->state;
-	bool		has_acted = top->action.answer[0] != '\0' && top->action.has_succeeded;
 
 	/* A key acts on the chosen row, so a refresh must not put another one under the cursor. */
 	if (top->now != NULL && state->chosen_source >= 0 && (taken->view == TOP_FAILING || taken->view == TOP_DEAD))
 	{
 		state->chosen_source = state->followed = top_same_row(top->now, state->chosen_source, taken);
-		state->has_lost_row = state->followed < 0 && !has_acted;
+		state->has_lost_row = state->followed < 0 && !top->has_acted;
 	}
+	top->has_acted = false;
 	/* rates want a distance: a snapshot taken for another view at once doesn't make one */
 	if (top->now != NULL && top->now->view != taken->view && taken->at - top->now->at < 0.5)
 		top_snapshot_free(top->now);
@@ -141,8 +162,10 @@ advance(Top *top)
 	TopState   *state = &top->state;
 
 	top_link_work(&top->link);
+	rest_after_refresh(top);
 	if (top_action_work(&top->action, &top->link))
 	{
+		top->has_acted = top->action.has_succeeded;
 		state->details = false;
 		top->asked_other = true;
 	}

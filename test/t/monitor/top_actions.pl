@@ -159,13 +159,28 @@ foreach my $case (
 failing(qw(a/1 a/2));
 wait_for_refresh();
 choose($a1, 'failing');
-shows(qr/R retry/, 'a row is chosen');
-park('a/1');
+press('P', words('Park this message', $a1), 'a row is chosen');
+press('y', qr/$a1 +parked/, 'and parked');
 sql(on_parked('discard_parked', 'a/1'));
 shows(qr/$a2 +parked.*Your row has gone/s, 'a colleague discards it, and leaves its follower in its place');
 press('D?', qr/^Keys/m, 'D asks nothing about that one');
 press('?jD', words('Discard this message?', $a2), 'until it is chosen');
 press('n', qr/^SUBSCRIPTION/m, 'back');
+
+# A lock makes a refresh take two seconds. The interval is 0.2 s, so only the rest can delay the next one.
+{
+	my $refresh = q{FROM pg_stat_activity WHERE query LIKE 'SET TRANSACTION READ ONLY%'};
+	my $locker = $node->background_psql('postgres');
+
+	$locker->query_safe('BEGIN; LOCK outbox.queued_message');
+	wait_for_query($node, 'postgres',
+		"SELECT wait_event_type = 'Lock' AND query_start < now() - interval '2 s' $refresh");
+	my $began = sql("SELECT query_start $refresh");
+	$locker->quit;
+	wait_for_query($node, 'postgres', "SELECT query_start > '$began' $refresh");
+	is(sql("SELECT query_start > timestamptz '$began' + interval '3.9 s' $refresh"), 't',
+		'the server gets a rest after a slow refresh');
+}
 
 note 'locks';
 failing(qw(a/1 b/1));
@@ -316,10 +331,10 @@ foreach my $role (qw(app operator))
 	is_deeply(\%rows,
 		{ 'billing failing' => 200, 'billing parked' => 200, 'mailing failing' => 1, 'mailing parked' => 1 },
 		"for $role, each queue has its own limit");
-	like($listed, qr/^Failing: 11 more not listed$/m, 'and a pipe is told of the rest');
+	like($listed, qr/^Failing:$/m, 'and a pipe has its usual heading');
 	unlike($listed, qr/$named/, 'which has the event that health() names');
 	open_top($node, $role, qw(-v failing));
-	shows(words('11 more not listed. Press /'), 'the screen says so too');
+	shows(words('11 more not listed. Press /'), 'the screen tells of the rest');
 	press("/qD'%s", words('(none)', "Event id: qD'%s_"), 'what is typed after / is neither a command nor SQL');
 	press('escape', qr/11 more not listed.*q quit/s, 'Esc cancels');
 	press('/' . uc(substr($named, 0, 8)) . "x\x7f\r", qr/\A(?!.*not listed).*$named.*R retry/s, '/ finds that event');
