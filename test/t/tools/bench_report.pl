@@ -16,7 +16,7 @@ my $checkout = checkout();
 my $root = File::Spec->rel2abs(PostgreSQL::Test::Utils::tempdir());
 my @sections = map { basename($_, '.sh') } glob("$checkout/bench/sections/*.sh");
 my @on_page = qw(peers peers-replicas peers-load drain replicas latency enqueue writers subscribe queues capture
-	bridge bridge-capture bridge-queues replay depth dotnet dotnet-queues python-queues);
+	bridge bridge-before bridge-capture bridge-queues replay depth dotnet dotnet-queues python-queues);
 
 make_path("$root/scripts", "$root/bench/sections");
 copy("$checkout/bench/$_", "$root/bench") or die "$_: $!" foreach qw(run lib.sh report.sh versus.sh plot.awk);
