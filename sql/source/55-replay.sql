@@ -86,7 +86,7 @@ LANGUAGE sql STABLE AS $$
                  decode(filter->>'aggregate_type', 'hex'), decode(filter->>'aggregate_id', 'hex'),
                  decode(filter->>'event_type', 'hex')
           OFFSET 0) f (from_time, to_time, aggregate_type, aggregate_id, event_type),
-         (SELECT * FROM outbox.source_runs(after, up_to) WHERE NOT filter ? 'found_events'
+         (SELECT * FROM outbox.source_runs(after, up_to) WHERE filter->'found_events' IS NULL
           UNION ALL
           SELECT n::bigint, n::bigint + 1, at::bigint - n::bigint
           FROM jsonb_each_text(filter->'found_events') one (at, n)) r,
@@ -183,7 +183,7 @@ DECLARE
     large CONSTANT integer := 50000;
 BEGIN
     RETURN coalesce((SELECT to_jsonb(h) FROM outbox.source_horizon h ORDER BY h.up_to DESC LIMIT 1), '{}')
-        || jsonb_build_object('by_aggregate', filter ? 'aggregate_id'
+        || jsonb_build_object('by_aggregate', filter->'aggregate_id' IS NOT NULL
                               AND (SELECT count(*) FROM outbox.source_aggregate_numbers(filter, large)) < large);
 END $$;
 COMMENT ON FUNCTION outbox.source_replay_plan IS
