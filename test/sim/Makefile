@@ -21,7 +21,7 @@ ALL_CFLAGS = -std=gnu11 -D_GNU_SOURCE -U_FORTIFY_SOURCE -fno-pie -fno-strict-ali
 
 # The code under test: what every process of the server has, and the relay's.
 backend_sources = $(patsubst $(SRC)/%.c,%,$(wildcard $(SRC)/schedule/sched*.c)) \
-	control/operators enqueue/append log/catalog log/database log/log log/ring runtime/aggregate_lock \
+	control/operators enqueue/append enqueue/id_lookup log/catalog log/database log/log log/ring runtime/aggregate_lock \
 	runtime/clock runtime/consumers runtime/feed runtime/feed_ring runtime/handover runtime/meter \
 	runtime/ownership runtime/relays runtime/replayers runtime/shmem runtime/shmem_setup runtime/stream_status runtime/wishes schedule/slots schedule/tracker \
 	wire/error_class
@@ -32,7 +32,7 @@ relay_sources = $(backend_sources) \
 
 # The simulation.
 objects = $(patsubst %.c,$(BUILD)/%.o,actors.c broker.c check.c check_turns.c images.c main.c operator.c \
-	pg_error.c pg_lock.c pg_memory.c pg_outbox.c pg_process.c pg_shmem.c pg_spi.c pg_sql.c pg_sql_requests.c pg_table.c pg_xact.c \
+	pg_error.c pg_index.c pg_lock.c pg_memory.c pg_outbox.c pg_process.c pg_shmem.c pg_spi.c pg_sql.c pg_sql_requests.c pg_table.c pg_xact.c \
 	plan.c proc.c store.c store_rows.c stream.c world.c)
 
 headers = $(wildcard *.h $(SRC)/*/*.h)
