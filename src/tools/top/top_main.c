@@ -101,7 +101,7 @@ rest_after_refresh(Top *top)
 	int64_t now_us = cli_now_us();
 	int64_t rest_us = now_us - top->asked_us;
 
-	if (top->asked_us == 0 || top->link.state != LINK_IDLE)
+	if (top->asked_us == 0 || (top->link.state != LINK_IDLE && top->link.state != LINK_DOWN))
 		return;
 	top->asked_us = 0;
 	if (rest_us > LONGEST_REST_US)
