@@ -19,7 +19,7 @@ like($readme, qr/other relays.* in Node/, 'the other relays are in Node');
 
 my %changes = page_text('CHANGELOG.md') =~ /^## ([\d.]+),[^\n]*(.*?)(?=^## |\z)/msg;
 
-foreach my $release (qw(1.4.0 1.5.0 1.6.0 1.7.0))
+foreach my $release (qw(1.4.0 1.5.0 1.6.0 1.7.0 1.8.0))
 {
 	my ($first_section) = $changes{$release} =~ /^### (.*)/m;
 
