@@ -5,7 +5,7 @@
  *
  * Each call is one step, because the source locks a table for it. A sidecar with
  * an offer may choose either read at any time. It notices no failover or restore
- * by itself, as behind a pooler. docs/protocol.md explains it.
+ * by itself, as behind a pooler. src/bridge/README.md explains it.
  *
  * Sets are bit masks. A cursor is the set of the numbers that it has passed.
  * A failover gives the numbers that it has lost to other events, so an event is
