@@ -85,10 +85,7 @@ SELECT f.name, pg_temp.sentence(f.comment) AS comment, coalesce(f.arguments, '{}
               CASE WHEN length(array_to_string(f.arguments, ', ')) > 100
                    THEN E'\n    ' || array_to_string(f.arguments, E',\n    ')
                    ELSE array_to_string(f.arguments, ', ') END,
-              CASE WHEN NOT f.is_procedure THEN E'\nRETURNS ' || f.result END) AS signature,
-       (SELECT '`aggregate_id` may also be an integer, numeric or uuid.'
-               || CASE WHEN bool_or('payload json' = ANY (o.arguments)) THEN ' `payload` may also be json.' ELSE '' END
-        FROM functions o WHERE o.name = f.name AND o.only_casts HAVING count(*) > 0) AS overloads
+              CASE WHEN NOT f.is_procedure THEN E'\nRETURNS ' || f.result END) AS signature
 FROM functions f WHERE NOT f.only_casts;
 
 SELECT json_build_object(

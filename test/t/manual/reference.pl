@@ -135,6 +135,30 @@ sub entry
 }
 
 my %entries = map { $_ => entry($_) } map { split } page_text('sql/public.list') =~ /^[a-z].*/mg;
+
+# The entries of these views leave their columns to psql, which describes them to any role.
+foreach my $view (qw(rules rule_triggers lint_functions absence_losses former_marks route_partitions))
+{
+	my $shown = $node->safe_psql('postgres', "SET ROLE monitor;\n\\d+ outbox.$view");
+	my @described = $shown =~ /^(\w+)\|.*\|(?:plain|main|extended)\|\S/mg;
+
+	like($entries{$view}, qr/`\\d\+ outbox\.$view`/, "the entry of $view refers to psql");
+	is("@described", sql("SELECT string_agg(attname, ' ' ORDER BY attnum) FROM pg_attribute
+		WHERE attrelid = 'outbox.$view'::regclass"), 'which describes each of its columns');
+	$entries{$view} .= join(' ', map { "`$_`" } @described);
+}
+
+foreach my $case ([ 'an aggregate_id', '`aggregate_id` may also be' ], [ 'a json payload', '`payload` may also be' ])
+{
+	my ($overload, $words) = @$case;
+	my ($line) = $entries{enqueue} =~ /^(\Q$words\E.*)/m;
+
+	is(join(' ', sort 'enqueue', $line =~ /`(\w+)\(\)`/g), sql(qq{
+		SELECT string_agg(DISTINCT proname::text, ' ' ORDER BY proname::text) FROM pg_proc
+		WHERE pronamespace = 'outbox'::regnamespace AND obj_description(oid, 'pg_proc') ^@ 'the same with $overload'}),
+		"the entry of enqueue() names each function that has an overload for $overload");
+}
+
 my @members = grep { exists $entries{ $_->[0] } } map { [ split(/\|/) ] } split(/\n/, sql(q{
 	SELECT proname, unnest(proargnames) || ' ' FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace
 	UNION SELECT relname, '`' || attname || '`' FROM pg_class c JOIN pg_attribute ON attrelid = c.oid
