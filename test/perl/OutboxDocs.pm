@@ -33,7 +33,10 @@ sub pages
 {
 	my $root = checkout();
 
-	return map { s{^\Q$root\E/}{}r } grep { -e } "$root/README.md", sort(glob("$root/docs/{,reference/}*.md")), sort(glob("$root/examples/{,dotnet/,rails/}*.md $root/packaging/*.md $root/clients/{,dotnet/}*.md")), sort(glob("$root/bench/*.md $root/bench/*/*.md"));
+	return map { s{^\Q$root\E/}{}r } grep { -e } "$root/README.md", sort(glob("$root/docs/{,reference/}*.md")),
+	  sort(glob("$root/examples/{,dotnet/,rails/}*.md $root/packaging/*.md")),
+	  sort(glob("$root/clients/{,dotnet/,python/,typescript/}*.md $root/src/broker/*.md")),
+	  sort(glob("$root/bench/*.md $root/bench/*/*.md"));
 }
 
 sub page_text { return slurp_file(checkout() . "/$_[0]") }
