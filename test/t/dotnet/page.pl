@@ -14,7 +14,7 @@ my $example = checkout() . '/examples/dotnet';
 my @sources = (glob("$example/*/{,Migrations/}*.cs"), glob(checkout() . '/test/dotnet/{,Queues/}*.cs'));
 my $code = without_indentation(join('', map { slurp_file($_) } @sources));
 my @blocks = grep { $_->{language} eq 'csharp' } map { blocks("$_.md") }
-  qw(docs/dotnet docs/schema-migrations clients/dotnet/README);
+  qw(docs/dotnet docs/schema-migrations clients/dotnet/README examples/dotnet/README);
 
 cmp_ok(scalar(@blocks), '>=', 5, 'the page has code');
 foreach my $block (@blocks)
