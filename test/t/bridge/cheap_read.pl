@@ -24,7 +24,7 @@ sub errors { return join("\n", slurp_file($node->logfile, $sidecar_offset) =~ /c
 # Returns the calls since the mark, except probes. A read is its request, and a cheap call has only the receipt's id.
 sub calls
 {
-	my @first_arguments = slurp_file($source->logfile, $offset) =~ /parameters: \$1 = '(\d+|\{.*"rows".*\})'/g;
+	my @first_arguments = slurp_file($source->logfile, $offset) =~ /[Pp]arameters: \$1 = '(\d+|\{.*"rows".*\})'/g;
 
 	return map { /^\d/ ? { is_cheap => 1, receipt => { id => $_ } } : decode_json($_) } @first_arguments;
 }

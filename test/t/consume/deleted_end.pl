@@ -91,7 +91,7 @@ foreach my $program (undef, $ENV{NEWER_NATS_SERVER} || ())
 
 	wait_until(30, sub { eval { make_stream($nats, 'OUTBOX', subjects => ['outbox.>'], num_replicas => 3); 1 } });
 
-	my $node = new_cluster('with_' . $nats->minor_version, nats => $nats);
+	my $node = new_cluster($program ? 'with_newer' : 'with_usual', nats => $nats);
 
 	prepare_handler($node);
 	use_server($nats);

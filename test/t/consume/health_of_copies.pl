@@ -31,7 +31,7 @@ sub resume { return sql(q{SELECT outbox.resume_subscription('S', 'd')}) }
 # The server answers the oldest request first, so the copy's must be there before the original's.
 sub copy_takes_last_message
 {
-	my $name = 'copy_' . $nats->minor_version;
+	my $name = 'copy_' . $nats->port;
 	my $copy = PostgreSQL::Test::Cluster->new($name);
 
 	begin_case('"retention": "limits"');

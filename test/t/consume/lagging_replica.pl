@@ -293,7 +293,7 @@ foreach my $program (undef, $ENV{NEWER_NATS_SERVER} || ())
 	$cluster = OutboxLag->start(program => $program);
 	$nats = $cluster->nats;
 	$version = '2.' . $nats->minor_version;
-	$node = new_cluster("with_$version" =~ tr/./_/r, nats => $nats,
+	$node = new_cluster($program ? 'with_newer' : 'with_usual', nats => $nats,
 		extra => "max_worker_processes = 40\noutbox.retry_max_delay = 300ms");
 	prepare_publishing($node, $nats);
 	sql($HANDLER);
