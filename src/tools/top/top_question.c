@@ -78,7 +78,7 @@ effect_of_discard(const TopAction *action)
 		return "It is removed for good, and never handled. Its aggregate goes on without it.";
 	if (top_fact_is(action, "behind", ""))
 		return "It is removed for good, and never handled. Any messages behind it stay parked until you retry them.";
-	return "It is removed for good, and never handled. The later messages of its aggregate stay parked, "
+	return "It is removed for good, and never handled. If its aggregate has later messages, they stay parked, "
 		   "and you are asked next whether to retry them.";
 }
 
