@@ -67,11 +67,10 @@ is_deeply(
 foreach my $guide (qw(docs/python.md docs/typescript.md))
 {
 	my ($setup, $migration) = map { $_->{text} } grep { $_->{language} =~ /sql$/ } blocks($guide);
-	my ($option) = page_text($guide) =~ /add `(from_now[^`]+)` to `subscribe_queue\(\)`/ or die "$guide: no from_now";
 	my $as_app = sub { return $node->safe_psql('app', $_[0], extra_params => [ '--username', 'app' ]) };
 	my $received = '';
 
-	$node->safe_psql('postgres', $setup . $migration =~ s/subscribe_queue\(.*\K\);/, $option);/r);
+	$node->safe_psql('postgres', $setup . $migration);
 	ok(wait_for_query($node, 'app', q{SELECT state = 'active' FROM outbox.subscriptions}), "$guide: the queue starts");
 	$as_app->(q{SELECT outbox.enqueue('order', 'first', 'placed', '{}')});
 	wait_until(60, sub { $received = $as_app->(q{SELECT aggregate_id FROM outbox.receive('billing')}) });
