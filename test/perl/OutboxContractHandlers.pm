@@ -61,10 +61,30 @@ sub handle_cases
 	return;
 }
 
+# A driver can take a statement for prepared although the library has refused it. Npgsql prepares one at its fifth use.
+# There are enough sound messages to reach each session of the pool.
+sub _check_refused_statement
+{
+	my ($workers) = @_;
+	my $statement = step(sql => q{SELECT 'is refused at first'});
+	my $tries = step(try => ($statement) x 4);
+	my @sound = map { "after a refusal $_/1" } 1 .. 40;
+
+	$_->put_all([ 'refusal/1', [ step(sql => 'ROLLBACK'), $tries, $statement ], [ work() ] ]) foreach @$workers;
+	eventually($workers, 'a handler repeats a refused statement', sub { $_->have_left('refusal/1') });
+	$_->put_all(map { [ $_, [ $statement, work() ] ] } @sound) foreach @$workers;
+	each_is_done($workers, '... and later handlers can send it', @sound);
+	each_is($workers, '... in their first attempt', sub { $_->attempts_of(@sound) }, '1');
+	return;
+}
+
 sub check_seal
 {
 	my ($workers) = @_;
 	my $late = qr/late branch|keeps its handle/;
+	my @preparing = grep { $_->label =~ /_prepared$/ } @$workers;
+
+	_check_refused_statement(\@preparing) if @preparing;
 
 	# These come last, because another case could close the connections that they keep.
 	handle_cases($workers, qr/^(?!.*$late)/);

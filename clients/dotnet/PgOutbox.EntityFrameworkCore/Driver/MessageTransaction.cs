@@ -15,7 +15,7 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueConnection 
     private IDbContextTransaction? transaction;
     private (int Pid, string Id) onServer;
 
-    // The library's latest COMMIT or ROLLBACK. It is set before that makes the connection busy.
+    // The library's latest COMMIT, ROLLBACK or clean-up. It is set before that makes the connection busy.
     private volatile Task ending = Task.CompletedTask;
 
     // EF Core's transaction, from TakeAsync() on.
@@ -122,7 +122,8 @@ internal sealed class MessageTransaction(QueueDefinition queue, QueueConnection 
         }
     }
 
-    private async Task EndAsync(Func<Task> statements)
+    // Runs the library's own last statements, so that IsBusyForHandler() does not take them for a handler's.
+    public async Task EndAsync(Func<Task> statements)
     {
         var ended = new TaskCompletionSource();
         ending = ended.Task;

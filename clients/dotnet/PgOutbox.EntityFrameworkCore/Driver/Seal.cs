@@ -31,6 +31,7 @@ internal sealed class Seal
     private bool? hasHandlerCommitted;
     private List<object?> unsavedAtCommit = [];
     private volatile bool hasSentNothingSinceCommit;
+    private volatile bool hasRefusedStatement;
     private volatile bool isClosed;
     private volatile bool isReleased;
 
@@ -134,6 +135,20 @@ internal sealed class Seal
     // Breaks off a statement of EF Core that waits on a silent connection. This can block.
     public void CancelStatement() => lastCommand?.Cancel();
 
+    // With "Max Auto Prepare", Npgsql can take a refused statement for prepared, although it was never sent. That
+    // statement would fail for each later user of the session. Call this outside a transaction, just before closing.
+    public async Task ForgetRefusedStatementsAsync()
+    {
+        if (hasRefusedStatement
+            && connection.DbConnection is NpgsqlConnection { FullState: ConnectionState.Open } npgsql
+            && new NpgsqlConnectionStringBuilder(npgsql.ConnectionString).MaxAutoPrepare > 0)
+        {
+            hasRefusedStatement = false;
+            // This call has no asynchronous form.
+            await transaction.EndAsync(() => Task.Run(npgsql.UnprepareAll));
+        }
+    }
+
     // From now on, code other than the handler's may open the connection again.
     public void Release() => isReleased = true;
 
@@ -218,6 +233,7 @@ internal sealed class Seal
         // After a COMMIT that nothing has refused, the message is gone. A refusal would lose the rest of its work.
         if (isClosed || !(hasHandlerCommitted ??= Task.Run(HasCommittedAsync).GetAwaiter().GetResult()))
         {
+            hasRefusedStatement = true;
             throw Ended();
         }
     }

@@ -125,6 +125,7 @@ internal sealed class QueueAttempt(
             await Task.Delay(Grace);
         }
         await transaction.TryRollBackAsync();
+        await Quietly(seal?.ForgetRefusedStatementsAsync() ?? Task.CompletedTask);
         await Quietly(connection.DbConnection.CloseAsync());
         await Quietly(work);
     }
@@ -133,6 +134,7 @@ internal sealed class QueueAttempt(
     {
         await using (connection)
         {
+            await Quietly(seal?.ForgetRefusedStatementsAsync() ?? Task.CompletedTask);
             seal?.Release();
             await transaction.ForgetAsync();
         }
