@@ -2201,6 +2201,39 @@ SELECT 'owner', 'ALL', unnest('{settled_runs, bridge_news, bridge_list_outcomes,
 
 -- ---- sql/install/bridge/bridge.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge(conninfo text, keep interval DEFAULT '3 days') RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    -- This comes first, because any other error would put a password into the server's log with the statement.
+    PERFORM outbox.check_conninfo(conninfo);
+    IF conninfo IS NULL OR keep IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'conninfo and keep must not be null';
+    ELSIF keep NOT BETWEEN '0' AND '100 years' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'keep must be between 0 and 100 years';
+    ELSIF getdatabaseencoding() <> 'UTF8' THEN
+        RAISE feature_not_supported USING MESSAGE = 'a sidecar''s database must have the encoding UTF8',
+            DETAIL = 'No other encoding can hold the events of every source.',
+            HINT = 'Create a database with ENCODING UTF8 for the bridge.';
+    END IF;
+    PERFORM outbox.tell_consumers(true), outbox.tell_relays();
+    IF keep > nullif(current_setting('outbox.retention'), '-1')::interval THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'keep must not be longer than outbox.retention',
+            DETAIL = 'After a failover of the source, events that are no longer in the log would be published again.',
+            HINT = 'Raise outbox.retention, or give a shorter keep.';
+    ELSIF EXISTS (SELECT FROM outbox.queue) THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'a database with queues cannot be a sidecar',
+            DETAIL = 'A sidecar fills the queues of its source.', HINT = 'Create another database for the bridge.';
+    END IF;
+    INSERT INTO outbox.bridge_source AS b (conninfo, keep, rewound_at)
+    VALUES (conninfo, keep, (SELECT (s.configuration->>'rewound')::timestamptz FROM outbox.bridge_saved s))
+    ON CONFLICT ON CONSTRAINT bridge_source_pkey DO UPDATE
+    SET conninfo = excluded.conninfo, keep = excluded.keep, bridged_at = excluded.bridged_at,
+        -- Without its error, a bridge that has had an answer would count as active.
+        last_error = CASE WHEN b.conninfo = excluded.conninfo AND b.last_contact_at > pg_postmaster_start_time()
+                          THEN b.last_error END,
+        last_contact_at = CASE WHEN b.conninfo = excluded.conninfo THEN b.last_contact_at END;
+END $$;
 COMMENT ON COLUMN outbox.bridge_status.conninfo IS 'the connection string of the source';
 COMMENT ON COLUMN outbox.bridge_status.keep IS 'how long the source keeps an event at least';
 COMMENT ON COLUMN outbox.bridge_status.state IS

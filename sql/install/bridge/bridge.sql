@@ -78,7 +78,10 @@ BEGIN
     INSERT INTO outbox.bridge_source AS b (conninfo, keep, rewound_at)
     VALUES (conninfo, keep, (SELECT (s.configuration->>'rewound')::timestamptz FROM outbox.bridge_saved s))
     ON CONFLICT ON CONSTRAINT bridge_source_pkey DO UPDATE
-    SET conninfo = excluded.conninfo, keep = excluded.keep, bridged_at = excluded.bridged_at, last_error = NULL,
+    SET conninfo = excluded.conninfo, keep = excluded.keep, bridged_at = excluded.bridged_at,
+        -- Without its error, a bridge that has had an answer would count as active.
+        last_error = CASE WHEN b.conninfo = excluded.conninfo AND b.last_contact_at > pg_postmaster_start_time()
+                          THEN b.last_error END,
         last_contact_at = CASE WHEN b.conninfo = excluded.conninfo THEN b.last_contact_at END;
 END $$;
 COMMENT ON FUNCTION outbox.bridge(text, interval) IS
