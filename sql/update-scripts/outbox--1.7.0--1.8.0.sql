@@ -2229,7 +2229,7 @@ BEGIN
     VALUES (conninfo, keep, (SELECT (s.configuration->>'rewound')::timestamptz FROM outbox.bridge_saved s))
     ON CONFLICT ON CONSTRAINT bridge_source_pkey DO UPDATE
     SET conninfo = excluded.conninfo, keep = excluded.keep, bridged_at = excluded.bridged_at,
-        -- Without its error, a bridge that has had an answer would count as active.
+        -- Without its error, a bridge that has had an answer since the server started would count as active.
         last_error = CASE WHEN b.conninfo = excluded.conninfo AND b.last_contact_at > pg_postmaster_start_time()
                           THEN b.last_error END,
         last_contact_at = CASE WHEN b.conninfo = excluded.conninfo THEN b.last_contact_at END;
