@@ -1,5 +1,6 @@
-# "make dist" with all toolchains. A new project in each language installs its file with the manual's commands, and
-# enqueues an event into a database that has the kit of the same folder. test/t/tools/dist.pl tests the rest.
+# "make dist" with all toolchains. A new project in each language installs its file with the manual's commands. It
+# enqueues an event into a database that has the kit of the same folder, and handles it from a queue.
+# test/t/tools/dist.pl tests the rest.
 
 use strict;
 use warnings;
@@ -7,11 +8,13 @@ use warnings;
 use Carp;
 use File::Basename qw(basename);
 use IPC::Run;
+use OutboxBridge;
 use OutboxDist;
 use OutboxDocs;
 use OutboxNode;
 use OutboxPython;
 use OutboxSource;
+use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
@@ -64,16 +67,33 @@ is_deeply([ sort split(/\n/, run_in($dist, qw(LC_ALL=C sha256sum --check SHA256S
 	[ map { "$_: OK" } grep { $_ ne 'SHA256SUMS' } @written ], 'each has its checksum');
 
 my $source = new_source('source', kit => 0, extra => "listen_addresses = '127.0.0.1'");
+my $nats = OutboxNats->start;
+my $sidecar = new_cluster('sidecar', nats => $nats, initdb => ['--encoding=UTF8']);
+
+bridge_to($sidecar, 'postgres', $source);
 
 local @ENV{qw(PGHOST PGPORT PGDATABASE PGUSER)} = ('127.0.0.1', $source->port, 'shop', 'owner');
 run_in($dist, qw(psql -X -v ON_ERROR_STOP=1 -f outbox-source.sql));
+source_sql($source, 'owner', q{
+	CREATE TABLE invoices (language text, total integer);
+	SELECT outbox.grant_bridge('sidecar');
+	SELECT outbox.subscribe_queue('OUTBOX', name, subject => 'outbox.' || name || '.>')
+	FROM unnest('{typescript, python, dotnet}'::text[]) name});
 
-sub has_enqueued
+# The command enqueues an event, and then works on its language's queue until it is stopped.
+sub enqueues_and_handles
 {
-	my ($language) = @_;
+	my ($language, @command) = @_;
 	my $events = "SELECT aggregate_id, event_type FROM outbox.events WHERE aggregate_type = '$language'";
+	my $invoices = "SELECT total FROM invoices WHERE language = '$language'";
+	my $out = '';
+	my $program = IPC::Run::start([ 'env', '-C', "$work/$language", @command ], '<', \'', '>', \$out, '2>&1');
+	my $has_handled = wait_for_query($source, 'shop', $invoices, expected => '42');
 
-	return is(source_sql($source, 'owner', $events), '7|placed', "the library for $language enqueues");
+	$program->kill_kill;
+	is(source_sql($source, 'owner', $events), '7|placed', "the library for $language enqueues");
+	ok($has_handled, '... and handles the event') or diag($out);
+	return;
 }
 
 # ----------------------------------------------------------------- TypeScript
@@ -86,16 +106,18 @@ import { Outbox } from 'pg-outbox-client'
 import { pgAdapter } from 'pg-outbox-client/pg'
 
 const pool = new pg.Pool()
+const outbox = new Outbox(pgAdapter(pool))
 const tx = await pool.connect()
 await tx.query('BEGIN')
-await new Outbox(pgAdapter(pool))
-	.enqueue(tx, { aggregateType: 'typescript', aggregateId: 7, eventType: 'placed', payload: { total: 1 } })
+await outbox.enqueue(tx, { aggregateType: 'typescript', aggregateId: 7, eventType: 'placed', payload: { total: 42 } })
 await tx.query('COMMIT')
 tx.release()
-await pool.end()
+
+outbox.work('typescript', {
+	placed: (event, tx) => tx.query("INSERT INTO invoices VALUES ('typescript', $1)", [event.payload.total]),
+}, { timeoutMs: 30_000 })
 JS
-run_in("$work/typescript", qw(node app.mjs));
-has_enqueued('typescript');
+enqueues_and_handles('typescript', qw(node app.mjs));
 
 # --------------------------------------------------------------------- Python
 
@@ -105,32 +127,55 @@ run_in($work, "$bin/python", qw(-m venv --system-site-packages python));
 	local $ENV{PATH} = "$work/python/bin:$ENV{PATH}";
 	install_as_in('docs/python.md', "$work/python");
 }
-run_in("$work/python", qw(bin/python -c), <<'PYTHON');
+append_to_file("$work/python/app.py", <<'PYTHON');
 import psycopg
-from pg_outbox.psycopg import enqueue
+from pg_outbox.psycopg import Queue, enqueue
 
 with psycopg.connect() as connection:
-    enqueue(connection, "python", "7", "placed", {"total": 1})
+    enqueue(connection, "python", "7", "placed", {"total": 42})
+
+queue = Queue("python", psycopg.connect)
+
+
+@queue.on("placed")
+def bill(event, tx):
+    tx.execute("INSERT INTO invoices VALUES ('python', %s)", [event.payload["total"]])
 PYTHON
-has_enqueued('python');
+enqueues_and_handles('python', qw(bin/pg-outbox app:queue));
 
 # ----------------------------------------------------------------------- .NET
 
-# The class library's project differs from a program's only in its type, and has no package yet.
+# The class library's project has no package yet. It differs from a web project only in its SDK.
 mkdir("$work/dotnet") or die "mkdir: $!";
-append_to_file("$work/dotnet/App.csproj", page_text('test/dotnet-packed/Domain/Domain.csproj'));
+append_to_file("$work/dotnet/App.csproj", page_text('test/dotnet-packed/Domain/Domain.csproj') =~ s/\.Sdk\K/.Web/r);
 append_to_file("$work/dotnet/nuget.config", $_->{text})
   foreach grep { $_->{language} eq 'xml' } blocks('docs/dotnet.md');
 install_as_in('docs/dotnet.md', "$work/dotnet");
 append_to_file("$work/dotnet/Program.cs", <<'CSHARP');
 using Microsoft.EntityFrameworkCore;
 using Outbox;
+using PgOutbox;
 
-using var db = new Shop(new DbContextOptionsBuilder<Shop>().UseNpgsql(args[0]).UseOutbox().Options);
+var builder = Host.CreateApplicationBuilder();
+builder.Services.AddDbContext<Shop>(options => options.UseNpgsql(args[0]).UseOutbox());
+builder.Services.AddOutboxQueue<Shop>("dotnet", queue => queue.On<Placed, Billing>("placed"));
+using var host = builder.Build();
+
+using var scope = host.Services.CreateScope();
+var db = scope.ServiceProvider.GetRequiredService<Shop>();
 var order = new Order { Id = 7 };
 db.Orders.Add(order);
-db.AddEvent(order, "dotnet", "placed", new { total = 1 });
+db.AddEvent(order, "dotnet", "placed", new Placed(42));
 await db.SaveChangesAsync();
+await host.RunAsync();
+
+public sealed record Placed(int Total);
+
+public sealed class Billing : IQueueHandler<Shop, Placed>
+{
+    public Task HandleAsync(Shop db, Placed placed, QueueMessage message, CancellationToken cancellationToken) =>
+        db.Database.ExecuteSqlAsync($"INSERT INTO invoices VALUES ('dotnet', {placed.Total})", cancellationToken);
+}
 
 public sealed class Order
 {
@@ -144,8 +189,8 @@ public sealed class Shop(DbContextOptions<Shop> options) : DbContext(options)
 CSHARP
 source_sql($source, 'owner', 'CREATE TABLE "Orders" ("Id" integer PRIMARY KEY)');
 run_in("$work/dotnet", qw(dotnet add package PgOutbox.EntityFrameworkCore));
-run_in("$work/dotnet", qw(dotnet build -p:OutputType=Exe -p:UseAppHost=false -p:NuGetAudit=false --output built));
-run_in("$work/dotnet", qw(dotnet built/App.dll), "Host=127.0.0.1;Port=$ENV{PGPORT};Database=shop;Username=owner");
-has_enqueued('dotnet');
+run_in("$work/dotnet", qw(dotnet build -p:UseAppHost=false -p:NuGetAudit=false --output built));
+enqueues_and_handles('dotnet', qw(dotnet built/App.dll),
+	"Host=127.0.0.1;Port=$ENV{PGPORT};Database=shop;Username=owner");
 
 done_testing();
