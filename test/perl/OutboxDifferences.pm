@@ -18,36 +18,7 @@ use warnings;
 use File::Basename qw(dirname);
 use PostgreSQL::Test::Utils qw(slurp_file);
 
-# ---------------------------------------------------------------------- queues
-
-sub _warns_of_copy
-{
-	my (undef, $new) = @_;
-	my $separate = 'first detach it and give its sidecar its own NATS account, or the copy may';
-	my $warning = join('|', "detach it first, or they repeat the original's work",
-		"$separate take the original's messages", "$separate publish and erase in the original's streams");
-
-	$_->{text} =~ s/ If this database is a copy, (?:$warning)\.(?= See docs)// foreach @$new;
-	return;
-}
-
-# The release's remedy is a bare statement. It must stay the same one.
-sub _warns_of_resuming
-{
-	my (undef, $new) = @_;
-	my $warning = qr/If this database is a copy, first give its sidecar [^.]*\. To resume the queue, run /;
-
-	$_->{text} =~ s/$warning(?=SELECT outbox\.resume_subscription)// foreach @$new;
-	return;
-}
-
-# -------------------------------------------------------------------- the list
-
-my $COPY = 'remedies warn that a copy must be detached';
-
-our @LIST = (
-	{ changelog => $COPY, part => 'queues', topic => qr/^health$/, apply => \&_warns_of_copy },
-	{ changelog => $COPY, part => 'queues', topic => qr/^health$/, apply => \&_warns_of_resuming });
+our @LIST = ();
 
 # --------------------------------------------------------------- the changelog
 
