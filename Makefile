@@ -18,9 +18,9 @@ DATA_built = sql/outbox--$(EXTVERSION).sql outbox-source.sql
 DATA = $(wildcard sql/update-scripts/*.sql)
 
 REGRESS = $(patsubst sql/%.sql,%,$(filter-out sql/outbox--%,$(sort $(wildcard sql/*.sql))))
-# claim.spec wants a server with outbox.workers = 0, see test/regress/run.
-ISOLATION = $(filter-out claim,$(patsubst test/isolation/specs/%.spec,%,$(sort $(wildcard test/isolation/specs/*.spec))))
-ISOLATION_OPTS = --inputdir=test/isolation
+# claim.spec wants a server with outbox.workers = 0, see test/sql/regress/run.
+ISOLATION = $(filter-out claim,$(patsubst test/sql/isolation/specs/%.spec,%,$(sort $(wildcard test/sql/isolation/specs/*.spec))))
+ISOLATION_OPTS = --inputdir=test/sql/isolation
 TAP_TESTS = 1
 
 PG_CPPFLAGS = -Isrc -DOUTBOX_VERSION='"$(EXTVERSION)"'

@@ -27,10 +27,10 @@ export LANG=C.UTF-8
 # These would send "make install" to another place than the private copy of PostgreSQL.
 unset DESTDIR LINK_PREFIX
 
-# shellcheck source=scripts/packages.sh
-. "$ROOT/scripts/packages.sh"
-# shellcheck source=scripts/private_postgres.sh
-. "$ROOT/scripts/private_postgres.sh"
+# shellcheck source=scripts/lib/packages.sh
+. "$ROOT/scripts/lib/packages.sh"
+# shellcheck source=scripts/lib/private_postgres.sh
+. "$ROOT/scripts/lib/private_postgres.sh"
 
 # ----------------------------------------------------------------- output
 

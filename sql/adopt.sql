@@ -1,7 +1,7 @@
 -- outbox.adopt(): rows of existing outbox tables are forwarded. The tables have the columns that these projects document.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 SET client_min_messages = error;
 DROP SCHEMA IF EXISTS regress_adopt CASCADE;

@@ -1,7 +1,7 @@
 -- Ids, payloads and unset values as drivers and ORMs send them.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 CREATE ROLE regress_arguments;

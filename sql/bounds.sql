@@ -1,7 +1,7 @@
 -- Ranges of priority, occurred_at, not_before and aggregate_version.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 SELECT p, pg_temp.attempt(format($$SELECT outbox.enqueue('bounds', 'p', 'e', '{}', priority => %s)$$, p))

@@ -1,8 +1,8 @@
 -- Capture: what becomes an event, and what does not.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
-\i :srcdir/test/regress/capture.psql
+\i :srcdir/test/sql/regress/begin.psql
+\i :srcdir/test/sql/regress/capture.psql
 \set ECHO all
 
 CREATE TABLE "order" (id int PRIMARY KEY, total numeric, note text, twice numeric GENERATED ALWAYS AS (total * 2) STORED);

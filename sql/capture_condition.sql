@@ -1,8 +1,8 @@
 -- Conditions that the trigger function evaluates itself, because they call more than immutable built-in functions.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
-\i :srcdir/test/regress/capture.psql
+\i :srcdir/test/sql/regress/begin.psql
+\i :srcdir/test/sql/regress/capture.psql
 \set ECHO all
 
 CREATE TABLE crate (id int, zone int, n int) PARTITION BY LIST (zone);

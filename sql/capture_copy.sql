@@ -1,8 +1,8 @@
 -- An event reports a change that happened, once. Only a whole copy gets corrections, and a header marks them.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
-\i :srcdir/test/regress/capture.psql
+\i :srcdir/test/sql/regress/begin.psql
+\i :srcdir/test/sql/regress/capture.psql
 -- A trigger with this function runs its argument as a statement, with the row as $1.
 CREATE FUNCTION run() RETURNS trigger LANGUAGE plpgsql
 AS 'BEGIN EXECUTE TG_ARGV[0] USING coalesce(NEW, OLD); RETURN NULL; END';

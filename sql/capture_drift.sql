@@ -1,8 +1,8 @@
 -- Capture of tables that change, and of odd names.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
-\i :srcdir/test/regress/capture.psql
+\i :srcdir/test/sql/regress/begin.psql
+\i :srcdir/test/sql/regress/capture.psql
 SET client_min_messages = error;
 DROP SCHEMA IF EXISTS "S-1" CASCADE;
 RESET client_min_messages;

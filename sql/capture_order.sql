@@ -1,8 +1,8 @@
 -- Which events a capture adds when triggers fire out of order, and that it adds none when they don't.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
-\i :srcdir/test/regress/capture.psql
+\i :srcdir/test/sql/regress/begin.psql
+\i :srcdir/test/sql/regress/capture.psql
 \set ECHO all
 
 CREATE TABLE bill (id int PRIMARY KEY, number text);

@@ -1,8 +1,8 @@
 -- Capture of partitioned tables: the parent's name, whatever partition a row is in, and a move is an update.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
-\i :srcdir/test/regress/capture.psql
+\i :srcdir/test/sql/regress/begin.psql
+\i :srcdir/test/sql/regress/capture.psql
 \set ECHO all
 
 CREATE TABLE item (id int, region text, n int, twice int GENERATED ALWAYS AS (n * 2) STORED, PRIMARY KEY (id, region)) PARTITION BY LIST (region);

@@ -1,8 +1,8 @@
 -- Capture: what is in an event, whatever the session's settings are.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
-\i :srcdir/test/regress/capture.psql
+\i :srcdir/test/sql/regress/begin.psql
+\i :srcdir/test/sql/regress/capture.psql
 \set ECHO all
 
 CREATE TYPE mood AS ENUM ('sad', 'a "happy" one');

@@ -1,8 +1,8 @@
 -- Capture with a function of one's own, and who may do what.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
-\i :srcdir/test/regress/capture.psql
+\i :srcdir/test/sql/regress/begin.psql
+\i :srcdir/test/sql/regress/capture.psql
 SET client_min_messages = error;
 DROP ROLE IF EXISTS regress_capture_owner, regress_capture_writer, regress_capture_other;
 RESET client_min_messages;

@@ -1,7 +1,7 @@
 -- Every object says what it is.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 SELECT pg_describe_object(d.classid, d.objid, 0) COLLATE "C" AS without_comment

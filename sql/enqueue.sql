@@ -1,7 +1,7 @@
 -- The argument forms of the enqueue functions.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 -- untyped literals mean JSON

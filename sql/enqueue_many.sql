@@ -1,7 +1,7 @@
 -- enqueue_many: arrays of one length, or of one element that holds for all events.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 SELECT array_length(outbox.enqueue_many(ARRAY['many', 'many', 'many'], ARRAY['1', '2', '1'], ARRAY['a', 'b', 'c'], ARRAY['1', '2', '3']::jsonb[]), 1);

@@ -1,7 +1,7 @@
 -- An event_id of the caller's: once in the log, and what on_conflict does.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 \set a 'aaaaaaaa-0000-4000-8000-000000000001'

@@ -1,7 +1,7 @@
 -- The documented queries read few pages of a large log, also before it has statistics.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 -- The second run counts, since the first also reads catalogs.

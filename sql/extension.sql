@@ -1,7 +1,7 @@
 -- CREATE EXTENSION and DROP EXTENSION, with the same session going on.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 SELECT outbox.enqueue('extension', '1', 'before', '{}') IS NOT NULL AS ok;

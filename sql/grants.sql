@@ -1,7 +1,7 @@
 -- outbox.grant_producer() and its like: what each kind of role may do, and that no object is forgotten.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 -- ------------------------------------------------- from the catalog: nothing is forgotten

@@ -1,8 +1,8 @@
 -- Guard: a transaction that changes a guarded table enqueues an event, or doesn't commit.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
-\i :srcdir/test/regress/capture.psql
+\i :srcdir/test/sql/regress/begin.psql
+\i :srcdir/test/sql/regress/capture.psql
 SET client_min_messages = error;
 DROP ROLE IF EXISTS regress_guard_loader, regress_guard_app;
 RESET client_min_messages;

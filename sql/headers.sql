@@ -1,7 +1,7 @@
 -- Headers: string values only, and nothing that a receiver would get changed.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 CREATE FUNCTION pg_temp.with_headers(id text, headers jsonb) RETURNS text LANGUAGE sql AS

@@ -1,7 +1,7 @@
 -- An aggregate's events through its index, and what the ledger says of positions.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 -- part of the stored format: these values never change

@@ -1,7 +1,7 @@
 -- Aggregate ids, aggregate types and event types: any text but the empty one.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 CREATE TEMP TABLE hostile (n int GENERATED ALWAYS AS IDENTITY, id text);

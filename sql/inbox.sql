@@ -1,7 +1,7 @@
 -- The inbox: an event is new once for each consumer; versions; retention.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 SELECT outbox.inbox_forget(consumer) >= 0 AS ok FROM outbox.inbox_consumers;

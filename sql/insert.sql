@@ -1,7 +1,7 @@
 -- INSERT INTO outbox.events enqueues; UPDATE and DELETE are refused.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 INSERT INTO outbox.events (aggregate_type, aggregate_id, event_type, payload) VALUES ('insert', '1', 'json', '{"b": 1,"a":2}')

@@ -1,7 +1,7 @@
 -- Enqueue in repeatable read and serializable transactions.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 BEGIN ISOLATION LEVEL REPEATABLE READ;

@@ -1,7 +1,7 @@
 -- A row of the ledger names positions of its own bucket, and its bitmap has a bit for each of them.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 CREATE FUNCTION pg_temp.try(lo integer, hi integer, bits bytea, bucket bigint DEFAULT 1000000) RETURNS text LANGUAGE plpgsql AS $$

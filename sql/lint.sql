@@ -1,8 +1,8 @@
 -- lint: what may lose events or publishes past the outbox, with reason and remedy.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
-\i :srcdir/test/regress/capture.psql
+\i :srcdir/test/sql/regress/begin.psql
+\i :srcdir/test/sql/regress/capture.psql
 SET client_min_messages = error;
 DROP ROLE IF EXISTS regress_lint_writer, regress_lint_gone;
 RESET client_min_messages;

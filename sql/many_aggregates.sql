@@ -1,7 +1,7 @@
 -- A transaction may touch far more aggregates than the lock table has room for.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 BEGIN;

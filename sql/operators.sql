@@ -1,7 +1,7 @@
 -- redrive(), discard(), pause(), resume(): arguments that are refused, and who may call them.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 SET client_min_messages = error;

@@ -1,7 +1,7 @@
 -- outbox.events as the table of an ORM whose role is only a producer.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 CREATE ROLE regress_orm_app;

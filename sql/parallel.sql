@@ -1,7 +1,7 @@
 -- Functions that write are volatile and parallel unsafe, and work where plans would be parallel.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 SELECT proname, provolatile, proparallel, proisstrict, prosecdef FROM pg_proc

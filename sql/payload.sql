@@ -1,7 +1,7 @@
 -- Payloads: jsonb as its canonical text, text and bytea byte for byte.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 CREATE TEMP TABLE given (n int, doc text);

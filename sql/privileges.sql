@@ -1,7 +1,7 @@
 -- Who may do what: EXECUTE, or INSERT on outbox.events, is the privilege to enqueue.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 SET client_min_messages = error;

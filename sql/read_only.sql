@@ -1,7 +1,7 @@
 -- A read-only transaction can't enqueue, and draws no number.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 SELECT last_value AS before FROM outbox.position \gset

@@ -1,7 +1,7 @@
 -- Subtransactions: what they roll back leaves no event, the rest keeps its order.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 BEGIN;

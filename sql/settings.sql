@@ -1,7 +1,7 @@
 -- Settings: who may set them, their bounds, and what is refused.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 SELECT name, context, vartype, unit, min_val, max_val, boot_val FROM pg_settings

@@ -1,7 +1,7 @@
 -- outbox.max_payload bounds payload and headers together.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 SELECT pg_temp.attempt(format($$SELECT outbox.enqueue_text('size', '1', 'default', %L)$$, repeat('x', n))) FROM unnest(ARRAY[1000000, 1000001]) n;

@@ -1,7 +1,7 @@
 -- The views of counters and latencies: shape, reset, and who may read them. What they count is in t/.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 SELECT outbox.library_version() = extversion AS same_version FROM pg_extension WHERE extname = 'outbox';

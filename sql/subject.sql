@@ -1,7 +1,7 @@
 -- Subjects given by the caller: what NATS can't carry is refused.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 SELECT outbox.enqueue('subject', '1', 'e', '{}', subject => s) IS NOT NULL AS ok

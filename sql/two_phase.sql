@@ -1,7 +1,7 @@
 -- Two-phase commit. Without max_prepared_transactions there is little to see (two_phase_1.out).
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 SELECT setting::int = 0 AS off FROM pg_settings WHERE name = 'max_prepared_transactions' \gset

@@ -1,7 +1,7 @@
 -- The trigger functions serve outbox.events only: anywhere else they say so.
 \getenv srcdir PG_ABS_SRCDIR
 \set ECHO none
-\i :srcdir/test/regress/begin.psql
+\i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
 SELECT pg_temp.attempt($$SELECT outbox.events_insert()$$);

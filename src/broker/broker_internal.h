@@ -38,7 +38,7 @@
 /*
  * Up to 3.14 the library writes a header's name without a look at it (its natsMsgHeader_encode()), see
  * broker_message.c; and natsMsg_free() is all that its garbage collector does with a message, see broker_reply.c.
- * Raise it after a look at a newer one; test/broker tells the difference.
+ * Raise it after a look at a newer one; test/c/broker tells the difference.
  */
 #ifndef BROKER_LIBRARY_KNOWN_UP_TO
 #define BROKER_LIBRARY_KNOWN_UP_TO 0x030EFF

@@ -1,7 +1,7 @@
 # OutboxMigrations.pm
 #
-# Takes an application of test/migrations/ through two versions, with its real migration tool.
-# test/migrations/README.md says what such an application does.
+# Takes an application of test/apps/migrations/ through two versions, with its real migration tool.
+# test/apps/migrations/README.md says what such an application does.
 
 package OutboxMigrations;
 

@@ -35,7 +35,7 @@ same_in_both(q{
 	SELECT proname, md5(pg_get_functiondef(oid)) FROM pg_proc
 	WHERE proname ~ '^(un)?adopt' AND proname <> 'adoption_check' ORDER BY 1}, 'the functions are the same');
 
-my $helpers = slurp_file(checkout() . '/test/regress/begin.psql') =~ s/^CREATE EXTENSION.*//mr;
+my $helpers = slurp_file(checkout() . '/test/sql/regress/begin.psql') =~ s/^CREATE EXTENSION.*//mr;
 same_in_both($helpers . slurp_file(checkout() . '/sql/adopt.sql') =~ s/^\\.*//mgr, 'each preset and each refusal');
 
 my $adopt = q{SELECT outbox.adopt('messages', 'debezium', headers => 'metadata', subject => 'topic',

@@ -99,7 +99,7 @@ is(source_sql($source, 'owner', 'SELECT protocol, max_payload FROM outbox.source
 SKIP:
 {
 	skip('no Alembic', 2) if grep { !-e "/usr/lib/python3/dist-packages/$_" } qw(alembic psycopg2);
-	my @alembic = ('/usr/bin/python3', "$ENV{OUTBOX_CHECKOUT}/test/drivers/with_alembic.py");
+	my @alembic = ('/usr/bin/python3', "$ENV{OUTBOX_CHECKOUT}/test/apps/drivers/with_alembic.py");
 	my $functions = q{SELECT md5(string_agg(d, '' ORDER BY d))
 		FROM pg_proc, pg_get_functiondef(oid) d WHERE pronamespace = to_regnamespace('outbox')};
 

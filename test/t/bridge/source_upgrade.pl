@@ -1,7 +1,7 @@
 # The source goes through pg_upgrade with events that the sidecar has not read. The sidecar's
 # cursor stays valid, so it goes on without an alarm.
 #
-# Both servers are of this installation, unless test/upgrade/run names two in OLD_BINDIR and NEW_BINDIR.
+# Both servers are of this installation, unless test/install/upgrade/run names two in OLD_BINDIR and NEW_BINDIR.
 
 use strict;
 use warnings;

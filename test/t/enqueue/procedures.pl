@@ -9,7 +9,7 @@ use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-my $inputs = ($ENV{OUTBOX_CHECKOUT} // '..') . '/test/postgres';
+my $inputs = ($ENV{OUTBOX_CHECKOUT} // '..') . '/test/sql/postgres';
 
 # glibc then overwrites freed memory, so that a read of it can't go unnoticed.
 local $ENV{MALLOC_PERTURB_} = 165;

@@ -1,5 +1,6 @@
 # compose.yaml, our workflows and the manual's job pass "docker compose config" and actionlint, and the manual
-# agrees with them. Neither program needs a container engine. test/package/image/run runs the commands of these files.
+# agrees with them. Neither program needs a container engine.
+# test/install/package/image/run runs the commands of these files.
 
 use strict;
 use warnings;

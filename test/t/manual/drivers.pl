@@ -22,7 +22,7 @@ plan skip_all => "no @missing" if @missing;
 needs_npm();
 
 my ($node) = start_shop();
-my ($examples, $drivers) = map { checkout() . $_ } qw(/examples /test/drivers);
+my ($examples, $drivers) = map { checkout() . $_ } qw(/examples /test/apps/drivers);
 my $drizzle = npm_folder('examples/drizzle');
 my $go = PostgreSQL::Test::Utils::tempdir('go');
 my $classes = PostgreSQL::Test::Utils::tempdir('java');
@@ -74,7 +74,7 @@ sub arrived
 	return join(', ', map { "$_->{headers}{'ce-type'} " . decode_json($_->{payload})->{n} } messages_of('driver', $aggregate));
 }
 
-# Runs a program of test/drivers, which must publish so many events in order. Returns its output.
+# Runs a program of test/apps/drivers, which must publish so many events in order. Returns its output.
 sub check_recipes
 {
 	my ($name, $count, @command) = @_;

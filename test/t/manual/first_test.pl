@@ -105,7 +105,7 @@ sub check_django
 	local @{ $edition->{environment} }{qw(PGHOST PGPORT PGDATABASE)} =
 	  ($edition->{node}->host, $edition->{node}->port, 'tests');
 	my ($passed, @output) =
-	  run_example($edition->{owner}, '/usr/bin/python3', checkout() . '/test/drivers/django_tests.py');
+	  run_example($edition->{owner}, '/usr/bin/python3', checkout() . '/test/apps/drivers/django_tests.py');
 
 	ok($passed, "Django's test cases work with a captured table") or diag(@output);
 	return;
@@ -139,7 +139,7 @@ sub check_django_template
 {
 	my ($edition) = @_;
 	my ($setting) = page_text('docs/testing.md') =~ /`("TEST": .*?)`/;
-	my @django = ('shop_test', '/usr/bin/python3', checkout() . '/test/drivers/django_template.py');
+	my @django = ('shop_test', '/usr/bin/python3', checkout() . '/test/apps/drivers/django_template.py');
 
 	return pass('no template is needed') if $edition->{name} eq 'kit';
 	local @{ $edition->{environment} }{qw(PGHOST PGPORT)} = ($edition->{node}->host, $edition->{node}->port);

@@ -1,5 +1,5 @@
 # The image's command "postgres" chooses the libraries as docs/containers.md says. The option -C makes the server print
-# its list instead of starting. test/package/image/preload.pl starts the servers.
+# its list instead of starting. test/install/package/image/preload.pl starts the servers.
 
 use strict;
 use warnings;

@@ -10,7 +10,8 @@ use Test::More;
 needs_npm();
 plan skip_all => 'no Node.js 22.17 or newer' if !$ENV{NEWER_NODE_BIN};
 
-my $tool = { name => 'MikroORM', folder => npm_folder('test/migrations/mikro-orm'), settings => 'mikro-orm.config.js' };
+my $tool =
+  { name => 'MikroORM', folder => npm_folder('test/apps/migrations/mikro-orm'), settings => 'mikro-orm.config.js' };
 
 subtest 'a generated migration' => sub {
 	check_tool($tool);

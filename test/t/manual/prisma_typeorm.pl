@@ -11,7 +11,7 @@ use Test::More;
 needs_npm();
 plan skip_all => 'no Node.js 22.17 or newer' if !$ENV{NEWER_NODE_BIN};
 
-my $prisma = { name => 'Prisma', folder => npm_folder('test/migrations/prisma'), settings => 'schema.prisma' };
+my $prisma = { name => 'Prisma', folder => npm_folder('test/apps/migrations/prisma'), settings => 'schema.prisma' };
 
 check_tool($prisma);
 foreach my $edition (qw(extension kit))
@@ -20,7 +20,7 @@ foreach my $edition (qw(extension kit))
 		'schemas = ["public", "outbox"]');
 }
 
-my $typeorm = { name => 'TypeORM', folder => npm_folder('test/migrations/typeorm') };
+my $typeorm = { name => 'TypeORM', folder => npm_folder('test/apps/migrations/typeorm') };
 
 check_tool($typeorm);
 {

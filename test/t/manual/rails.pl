@@ -84,7 +84,7 @@ sub check_edition
 
 	# A first deployment also loads structure.sql, and runs no migration.
 	rails($edition, $owner, 'db:reset');
-	is(rails($edition, 'app', 'runner', checkout() . '/test/drivers/with_rails.rb'),
+	is(rails($edition, 'app', 'runner', checkout() . '/test/apps/drivers/with_rails.rb'),
 		"SQL error: raised\nrollback: raised\nhandled\n", 'the inbox handles an event once, and hides no rollback');
 
 	add_migration($edition);

@@ -1,5 +1,5 @@
 # docs/tutorial.md works on an installed extension, and the README leads there.
-# test/package/image/compose.pl follows the same page with the services of compose.yaml.
+# test/install/package/image/compose.pl follows the same page with the services of compose.yaml.
 
 use strict;
 use warnings;

@@ -240,7 +240,7 @@ SKIP:
 	my @names = qw(trouble empty large queues);
 
 	$ENV{TMPDIR} //= $folder;
-	IPC::Run::run([ 'node', abs_path(dirname(__FILE__) . '/../../..') . '/test/report/look.js', $chromium,
+	IPC::Run::run([ 'node', abs_path(dirname(__FILE__) . '/../../..') . '/test/tools/report/look.js', $chromium,
 			($ENV{OUTBOX_SHOTS} ? ('--shots', $ENV{OUTBOX_SHOTS}) : ()), map { "$folder/$_.html" } @names ],
 		'<', \'', '>', \$out, '2>', \$err, IPC::Run::timeout(300));
 	is($?, 0, 'the browser looks at the pages') || diag($err);

@@ -17,7 +17,7 @@ use PostgreSQL::Test::Utils;
 use Test::More;
 
 needs_npm();
-my $decoder = npm_folder('test/cloudevents');
+my $decoder = npm_folder('test/apps/cloudevents');
 my $nats = OutboxNats->start(max_payload => 100_000, defined $ENV{NEWER_NATS_SERVER} ? (program => $ENV{NEWER_NATS_SERVER}) : ());
 my $node = new_cluster('main', nats => $nats, initdb => [ '--encoding=UTF8', '--locale=C' ], create_extension => 0,
 	extra => "log_statement = none\noutbox.retry_base_delay = 50ms\noutbox.retry_max_delay = 200ms\noutbox.workers = 1");

@@ -1,5 +1,5 @@
 # Who the relay is for NATS: the settings for it, and what status() says of
-# permissions. The many ways of logging in are tested in test/broker.
+# permissions. The many ways of logging in are tested in test/c/broker.
 
 use strict;
 use warnings;

@@ -31,8 +31,8 @@ my $dir = PostgreSQL::Test::Utils::tempdir('handlers');
 my @go = ('env', 'GO111MODULE=off', "GOPATH=$gopath", "GOCACHE=$dir/cache", '/usr/bin/go');
 my @java = qw(java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData);
 
-# Each example has its file, and the changes of that file. They wrap the work in the mistakes of a file of test/drivers,
-# and let the environment give the deadline and the timeouts.
+# Each example has its file, and the changes of that file. They wrap the work in the mistakes of a file of
+# test/apps/drivers, and let the environment give the deadline and the timeouts.
 my %source = (
 	python => [ 'handler.py', {
 		'import psycopg' => "import careless\nimport psycopg",
@@ -62,7 +62,7 @@ sub build
 {
 	my ($name) = @_;
 	my ($file, $changes) = @{ $source{$name} };
-	my ($copy, $drivers) = ("$dir/$name", checkout() . '/test/drivers');
+	my ($copy, $drivers) = ("$dir/$name", checkout() . '/test/apps/drivers');
 	my $text = slurp_file("$examples/$name/$file");
 
 	$text =~ s/\Q$_\E/$changes->{$_}/ or die "$name/$file lacks $_" foreach keys %$changes;

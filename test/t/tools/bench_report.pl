@@ -18,9 +18,9 @@ my @sections = map { basename($_, '.sh') } glob("$checkout/bench/sections/*.sh")
 my @on_page = qw(peers peers-replicas peers-load drain replicas latency enqueue writers subscribe queues capture
 	bridge bridge-before bridge-capture bridge-queues replay depth dotnet dotnet-queues python-queues);
 
-make_path("$root/scripts", "$root/bench/sections");
+make_path("$root/scripts/lib", "$root/bench/sections");
 copy("$checkout/bench/$_", "$root/bench") or die "$_: $!" foreach qw(run lib.sh report.sh versus.sh plot.awk);
-append_to_file("$root/$_", '') foreach qw(bench/brokers.sh scripts/compiler_cache.sh);
+append_to_file("$root/$_", '') foreach qw(bench/brokers.sh scripts/lib/compiler_cache.sh);
 append_to_file("$root/scripts/lib.sh", <<'SH');
 PG_CONFIG=true
 for mock in need need_extension prepare_packages install_extension quietly start_nats nats-server stop_brokers \

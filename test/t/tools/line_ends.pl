@@ -14,7 +14,7 @@ my @git = ('git', '-C', $root, "--git-dir=$folder/git", "--work-tree=$root", qw(
 
 # The last one has carriage returns, and must keep them.
 my @files = qw(packaging/debs packaging/postgres-wrapper debian/rules sql/order.list docs/images/report.webp
-  test/fuzz/corpus/sighting/released);
+  test/c/fuzz/corpus/sighting/released);
 
 system_or_bail(qw(git init --quiet --bare), "$folder/git");
 system_or_bail(@git, 'add', @files);

@@ -23,11 +23,11 @@ sub tests_of
 	return split(/\n/, $out);
 }
 
-# Returns the output of a function of scripts/subsystems.sh, as a list.
+# Returns the output of a function of scripts/lib/subsystems.sh, as a list.
 sub ask_script
 {
 	my @call = @_;
-	my $script = '. "$0/scripts/lib.sh"; . "$0/scripts/subsystems.sh"; "$@"';
+	my $script = '. "$0/scripts/lib.sh"; . "$0/scripts/lib/subsystems.sh"; "$@"';
 	my ($out, $error) = run_command([ 'bash', '-euc', $script, $root, @call ]);
 
 	die $error if $error;

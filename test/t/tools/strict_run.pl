@@ -15,7 +15,7 @@ my $dir = PostgreSQL::Test::Utils::tempdir();
 sub shell
 {
 	my ($script) = @_;
-	my $head = '. "$0/scripts/lib.sh"; . "$0/scripts/skips.sh"; WORK=$1; cd "$WORK"; ';
+	my $head = '. "$0/scripts/lib.sh"; . "$0/scripts/lib/skips.sh"; WORK=$1; cd "$WORK"; ';
 
 	IPC::Run::run([ 'bash', '-euc', $head . $script, $root, $dir ], '<', \'', '>', \my $out, '2>&1');
 	return ($? >> 8, $out);

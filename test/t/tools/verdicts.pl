@@ -48,16 +48,16 @@ sub run_suite
 	my ($suite) = @_;
 
 	write_file('calls', '');
-	my $passes = IPC::Run::run(["$dir/test/$suite/run"], '<', \'', '>', \my $out, '2>&1');
+	my $passes = IPC::Run::run(["$dir/test/static/$suite/run"], '<', \'', '>', \my $out, '2>&1');
 
 	note($out);
 	return join(' ', $passes ? 'passes' : 'fails', sort split(/\n/, slurp_file("$dir/calls")));
 }
 
-make_path(map { "$dir/$_" } qw(bin src test/analyze test/lint verdicts));
-write_file("test/$_", slurp_file("$root/test/$_"))
+make_path(map { "$dir/$_" } qw(bin src test/static/analyze test/static/lint verdicts));
+write_file("test/static/$_", slurp_file("$root/test/static/$_"))
   foreach qw(analyze/run analyze/cppcheck.h lint/run lint/files lint/verdicts.sh);
-write_file('test/lint/exempt.list', "calls\n");
+write_file('test/static/lint/exempt.list', "calls\n");
 write_file('src/a.h', "#define A 1\n");
 write_file('src/a.c', qq{#include "a.h"\nint a = A;\n});
 write_file($_, "/* sound */\n") foreach qw(src/b.c a.pl b.pl);
@@ -76,7 +76,7 @@ foreach my $case ([qw(analyze src/a.c src/b.c)], [qw(lint a.pl b.pl)])
 	write_file($other, "/* mended */\n");
 	write_mocks(2);
 	is(run_suite($suite), "passes $one $other", '... and all with another version of the tool');
-	append_to_file("$dir/test/$suite/run", "# changed\n");
+	append_to_file("$dir/test/static/$suite/run", "# changed\n");
 	is(run_suite($suite), "passes $one $other", '... or of the script');
 	if ($suite eq 'analyze')
 	{

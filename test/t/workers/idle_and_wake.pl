@@ -1,5 +1,5 @@
 # Idle costs nothing, a commit wakes the relay at once, and enqueueing depends
-# on nobody who listens, sleeps or hangs. What it costs: test/instructions, bench/run enqueue.
+# on nobody who listens, sleeps or hangs. What it costs: test/c/instructions, bench/run enqueue.
 #
 # Needs a quiet machine: it counts the wake-ups and the CPU time of a relay.
 
