@@ -29,10 +29,11 @@ SKIP:
 {
 	skip 'the reference is that of PostgreSQL 15', 2 if sql('SHOW server_version_num') !~ /^15/;
 	my $made = PostgreSQL::Test::Utils::tempdir();
+	my @generated = grep { page_text($_) =~ m{\A<!-- scripts/generate } } @pages;
 
 	command_ok([ checkout() . '/scripts/reference', $node->connstr('postgres'), $node->connstr('kit'), $made ],
 		'the templates are complete');
-	is_deeply({ map { s/^docs//r => page_text($_) } 'docs/reference.md', @pages },
+	is_deeply({ map { s/^docs//r => page_text($_) } 'docs/reference.md', @generated },
 		{ map { s/^\Q$made\E//r => slurp_file($_) } glob("$made/*.md $made/*/*.md") },
 		'the pages are what scripts/generate writes');
 }
