@@ -128,9 +128,9 @@ dist:
 	scripts/dist
 .PHONY: dist
 
-# TAP tests find their modules in test/perl/, and talk to NATS through a tool of ours.
-PROVE_FLAGS = -I test/perl
-PROVE_TESTS = test/t/*/*.pl
+# TAP tests find their modules in test/perl/ and beside the clients' tests, and talk to NATS through a tool of ours.
+PROVE_FLAGS = -I test/perl $(addprefix -I ,$(wildcard clients/*/t))
+PROVE_TESTS = test/t/*/*.pl clients/*/t/*.pl
 installcheck: natstool
 natstool:
 	$(MAKE) -C test/tools

@@ -247,20 +247,3 @@ find_newer_node() {
 	fi
 	export NEWER_NODE_BIN
 }
-
-# Exports OLDEST_PYTHON_BIN and NEWEST_PYTHON_BIN as the folders of two environments for the Python library, because
-# Debian's Django and SQLAlchemy are too old. Without micromamba they stay unset, and those tests skip.
-find_pythons() {
-	local both=(psycopg=3.3 psycopg-pool psycopg2 greenlet pydantic flask-sqlalchemy=3.1 opentelemetry-api
-		pytest pytest-django pytest-asyncio)
-	local oldest=(python=3.11 django=5.2 sqlalchemy=2.1 asyncpg=0.31 fastapi anyio gevent
-		opentelemetry-sdk opentelemetry-instrumentation ruff=0.16 mypy=2.3 hatchling pip)
-	local newest=(python=3.14 django=6 sqlalchemy=2.0 sqlmodel)
-	[ -z "${OLDEST_PYTHON_BIN:-}" ] && command -v micromamba >/dev/null || return 0
-	if conda_create oldest-python "${both[@]}" "${oldest[@]}" &&
-		conda_create newest-python "${both[@]}" "${newest[@]}"; then
-		export OLDEST_PYTHON_BIN=$WORK/conda/oldest-python/bin NEWEST_PYTHON_BIN=$WORK/conda/newest-python/bin
-	else
-		go_on_without 'the environments for Python'
-	fi
-}

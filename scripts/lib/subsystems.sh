@@ -1,16 +1,38 @@
 # shellcheck shell=bash
-# For scripts/test: which tests a subsystem has, and what TAP files need. A subsystem is a folder of test/t/.
+# For scripts/test: which tests a subsystem has, and what TAP files need. A subsystem is a folder of test/t/,
+# or a client. A TAP file's name is its path below test/t/, or CLIENT/FILE for clients/CLIENT/t/FILE.
 
 SUBSYSTEMS_LIST=test/sql/regress/subsystems.list
 
-all_subsystems() { find "$ROOT/test/t" -mindepth 1 -maxdepth 1 -type d -printf '%f\n' | sort; }
+# Copies its input, with the names of TAP files in place of their paths.
+tap_names() { sed -E 's,.*test/t/,,; s,.*clients/([^/]+)/t/,\1/,'; }
+
+# tap_paths RUN...: prints them with their paths in the checkout.
+tap_paths() {
+	local run
+	for run; do
+		if [ -d "$ROOT/clients/${run%%/*}/t" ]; then
+			say "clients/${run%%/*}/t/${run#*/}"
+		else
+			say "test/t/$run"
+		fi
+	done
+}
+
+all_tap_files() { (cd "$ROOT" && printf '%s\n' {test/t/*,clients/*/t}/*.pl) | tap_names | sort; }
+
+all_subsystems() { all_tap_files | cut -d / -f 1 | sort -u; }
 
 is_subsystem() { grep -qxF -e "$1" <<<"$(all_subsystems)"; }
 
-# tap_files_of SUBSYSTEM...: prints their paths below test/t/.
-tap_files_of() { (cd "$ROOT/test/t" && find "$@" -name '*.pl' | sort); }
-
-all_tap_files() { (cd "$ROOT/test/t" && printf '%s\n' */*.pl | sort); }
+# tap_files_of SUBSYSTEM...: prints their names. A client's run of the common suite is CLIENT/contract.pl or
+# libraries/CLIENT.pl, and belongs to both the client and "libraries".
+tap_files_of() {
+	all_tap_files | awk -F / -v wanted=" $* " '
+		function is_wanted(name) { return index(wanted, " " name " ") }
+		is_wanted($1) || $2 == "contract.pl" && is_wanted("libraries") ||
+			$1 == "libraries" && is_wanted(substr($2, 1, length($2) - 3))'
+}
 
 # listed_tap_files NAME: prints the files of test/t/NAME.list, which are the first words of its lines.
 listed_tap_files() { awk '/^[^#]/ { print $1 }' "$ROOT/test/t/$1.list" | sort -u; }
@@ -80,21 +102,24 @@ check_subsystems_list() {
 	[ -z "$names" ] || die "these tests are in no subsystem, add them to $SUBSYSTEMS_LIST: $names"
 }
 
-# with_modules FILE...: prints these paths, and those of the modules in test/perl/ that the files use, directly or not.
+# with_modules FILE...: prints these paths, and those of our modules that the files use, directly or not.
 with_modules() {
-	local files=("$@") i module
+	local files=("$@") i name module
 	for ((i = 0; i < ${#files[@]}; i++)); do
-		while read -r module; do
-			[[ " ${files[*]} " == *" $module "* ]] || files+=("$module")
-		done < <(grep -oP "^\s*(use|use parent|require) '?\KOutbox\w+" "${files[i]}" | sed "s|.*|$ROOT/test/perl/&.pm|")
+		while read -r name; do
+			for module in "$ROOT"/{test/perl,clients/*/t}/"$name.pm"; do
+				[[ ! -e $module || " ${files[*]} " == *" $module "* ]] || files+=("$module")
+			done
+		done < <(grep -oP "^\s*(use|use parent|require) '?\KOutbox\w+" "${files[i]}")
 	done
 	printf '%s\n' "${files[@]}"
 }
 
-# sources_of_runs RUN...: the same for TAP runs, which are paths below test/t/ with or without a release.
+# sources_of_runs RUN...: the same for TAP runs, which are names with or without a release.
 sources_of_runs() {
-	local files=("${@%%:*}")
-	with_modules "${files[@]/#/$ROOT/test/t/}"
+	local files
+	mapfile -t files < <(tap_paths "${@%%:*}")
+	with_modules "${files[@]/#/$ROOT/}"
 }
 
 # started_releases RUN...: prints the releases whose programs these TAP runs start. They are the newest one, the twin's,

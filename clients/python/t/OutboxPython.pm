@@ -1,7 +1,7 @@
 # OutboxPython.pm
 #
 # The library of clients/python, and the two environments that it is tested in: the oldest Python that it supports,
-# and the newest. scripts/lib/packages.sh says what each has.
+# and the newest. tasks/build.sh says what each has.
 #
 #   needs_python();
 #   my ($oldest, $newest) = python_bins();

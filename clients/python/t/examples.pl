@@ -14,7 +14,7 @@ use Test::More;
 needs_python();
 
 my ($node) = start_shop(pool_size => 3);
-my $examples = checkout() . '/examples';
+my $examples = python_library() . '/examples';
 my ($oldest, $newest) = python_bins();
 my %worker = (
 	django => [qw(-m django outbox_worker --settings settings)],
@@ -26,7 +26,7 @@ sub check_edition
 	my ($server, $db, $id) = (@$edition{qw(node db)}, 0);
 	my $python = ($edition->{name} eq 'kit' ? $oldest : $newest) . '/python';
 
-	$server->safe_psql($db, slurp_file("$examples/queue.sql"));
+	$server->safe_psql($db, slurp_file(checkout() . '/examples/queue.sql'));
 	foreach my $name (sort keys %worker)
 	{
 		my @python = ('env', '-C', "$examples/$name", $python);

@@ -1,8 +1,8 @@
 # The TypeScript library: its package builds, passes tsc and ESLint, and passes the tests in clients/typescript/test
 # on real servers. A new project installs the packed file, and runs the first program of docs/typescript.md.
-# The page's other code runs in test/nestjs. So do the programs of that page in release 1.7.0.
+# The page's other code runs in nestjs/. So do the programs of that page in release 1.7.0.
 # Its API is compared with those of its first and its last release.
-# test/t/libraries/typescript.pl tests what all libraries promise.
+# clients/typescript/t/contract.pl tests what all libraries promise.
 
 use strict;
 use warnings;
@@ -253,7 +253,7 @@ JS
 		'... and has its effect');
 }
 
-my $nest = npm_folder('test/nestjs');
+my $nest = npm_folder('clients/typescript/t/nestjs');
 my %marker_of = ('billing.ts' => '@nestjs/common', 'billing.test.ts' => '@electric-sql/pglite');
 
 foreach my $page (keys %blocks_of)

@@ -1,5 +1,5 @@
 // What a test begins with: an empty queue, a client, and a superuser who looks into the database.
-// test/t/typescript/library.pl starts the servers, and describes them in OUTBOX_TEST_EDITIONS.
+// clients/typescript/t/library.pl starts the servers, and describes them in OUTBOX_TEST_EDITIONS.
 import assert from 'node:assert/strict'
 import { randomUUID } from 'node:crypto'
 import type { TestContext } from 'node:test'

@@ -1,6 +1,7 @@
 # "make dist" with all toolchains. A new project in each language installs its file with the manual's commands. It
 # enqueues an event into a database that has the kit of the same folder, and handles it from a queue.
 # test/t/tools/dist.pl tests the rest.
+# Needs dotnet, which it runs itself.
 
 use strict;
 use warnings;

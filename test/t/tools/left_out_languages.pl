@@ -4,6 +4,7 @@ use strict;
 use warnings;
 
 use IPC::Run;
+use List::Util qw(uniq);
 use OutboxNode;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -29,30 +30,41 @@ sub tests_without
 	return split(/\n/, $out);
 }
 
+sub text_of
+{
+	my ($folder, $file) = $_[0] =~ m{^(\w+)/(.*\.pl)} or return '';
+
+	return slurp_file(grep { -e } "$root/clients/$folder/t/$file", "$root/test/t/$folder/$file");
+}
+
 my @all = tests_without('');
-my %stays = map { $_ => 1 } tests_without('typescript');
-my @without_both = tests_without('dotnet,typescript');
+
+# Returns the runs that are left out.
+sub lost_without
+{
+	my %stays = map { $_ => 1 } tests_without(@_);
+
+	return [ grep { !$stays{$_} } @all ];
+}
+
+# These words make a file run the SDK, or need an environment or npm. The brackets keep them out of this file.
+my @with_sdk = grep { text_of($_) =~ /^use OutboxDotne[t];|\bqx\(dotne[t] /m } @all;
+my @with_python = grep { text_of($_) =~ /^use OutboxPytho[n];/m } @all;
+my @with_npm = grep { text_of($_) =~ /^needs_np[m]|\bnpm_folde[r]\(|NEWER_NODE_BI[N]/m } @all;
 
 like("@all", qr{ $_/}, "a run has the tests of $_") foreach qw(dotnet python typescript);
-is_deeply([ tests_without('dotnet') ], [ grep { !m{^(?:libraries/)?dotnet\b} } @all ], 'it can leave out dotnet alone');
-is_deeply([ grep { /typescript/ } keys %stays ], [], '... or typescript');
-ok(!$stays{'manual/mikro_orm.pl'}, '... with the other files that need npm');
-ok($stays{$_}, "... but not $_") foreach qw(lint dotnet/queues.pl manual/pages.pl);
-is_deeply(\@without_both, [ grep { $stays{$_} && !/dotnet/ } @all ], '... or both');
-my @python =
-  grep { /python/ || /^(.*\.pl)/ && slurp_file("$root/test/t/$1") =~ /^needs_pytho[n]/m } tests_without('python');
-is_deeply(\@python, [], '... or python, with the other files that need its environments');
-
-# These words make scripts/test install npm, fetch Node.js, and build the C#. The brackets keep them out of this file.
-my @needing = grep { slurp_file("$root/test/t/$_") =~ /^needs_np[m]|NEWER_NODE_BI[N]|OutboxDotne[t]/m }
-  map { /^(.*\.pl)/ } @without_both;
-is_deeply(\@needing, [], 'no file that stays needs npm or .NET');
+is_deeply(lost_without('dotnet'), \@with_sdk, 'without dotnet, it loses only the files that need the SDK');
+ok(!grep({ $_ eq 'dotnet/page.pl' } @with_sdk), '... and so keeps those that read the C#');
+is_deeply(lost_without('python'), \@with_python, 'without python, it loses the files that need its environments');
+is_deeply(lost_without('typescript'), [ grep { m{^typescript/} } @all ], "without typescript, that client's files");
+is_deeply(lost_without('npm'), \@with_npm, 'without npm, each file that needs it');
+is_deeply(lost_without('dotnet,npm'), [ sort(uniq(@with_sdk, @with_npm)) ], 'it can leave out several');
 
 my ($code, $out) = run_without('dotnet,cobol', "$root/scripts/test", '--list');
 is($code, 1, 'an unknown language is refused');
-like($out, qr/"cobol".* dotnet python typescript$/, '... with the known ones');
+like($out, qr/"cobol".* dotnet .*python .*typescript .*npm$/, '... with the known ones');
 
-($code, $out) = run_without('dotnet', "$root/scripts/test", 'dotnet');
+($code, $out) = run_without('python', "$root/scripts/test", 'python');
 is($code, 1, 'so is a run of which no file stays');
 like($out, qr/leaves out all/, '... with that reason');
 
@@ -63,7 +75,7 @@ chmod(oct('755'), "$programs/clang-format") or die "chmod: $!";
 local $ENV{PATH} = "$programs:$ENV{PATH}";
 ($code, $out) = run_without('dotnet,typescript', "$root/scripts/test", 'format');
 is($code, 0, 'a strict run passes without them') or diag($out);
-like($out, qr/^(left out by OUTBOX_TEST_WITHOUT: dotnet typescript) .*^summary\n.*^\1/ms,
+like($out, qr/^(left out: dotnet typescript) .*^summary\n.*^\1/ms,
 	'... and names them at its start and in its summary');
 
 done_testing();

@@ -41,14 +41,14 @@ my @all = sort { $a cmp $b } tests_of('--all');
 my %is_usual = map { ($_ => 1, s/:.*//r => 1) } @usual;
 my @in_full = map { /^(.*):full$/ } @before_release;
 my %has_full_run = map { $_ => 1 } @in_full;
+my %path_of = map { join('/', m{(\w+)(?:/t)?/(\w+\.pl)$}) => $_ } glob("$root/{test/t/*,clients/*/t}/*.pl");
 
 is_deeply([ sort grep { !$has_full_run{$_} } @usual, @before_release ], \@all,
 	'the three parts have each test once, and --all takes the full run of a file');
 is_deeply([ grep { !$is_usual{$_} } @in_full ], [], 'a file with a full run also has a usual one');
-is_deeply([ sort grep { slurp_file("$root/test/t/$_") =~ /\busual_or_full\(/ } uniq map { /^(.*\.pl)/ } @all ],
+is_deeply([ sort grep { slurp_file($path_of{$_}) =~ /\busual_or_full\(/ } keys %path_of ],
 	[ sort @in_full ], 'each file that leaves cases to its full run has one');
-is_deeply([ uniq map { /^(.*\.pl)/ } @all ], [ sort map { m{/t/(\w+/\w+\.pl)$} } glob("$root/test/t/*/*.pl") ],
-	'--all has every TAP file');
+is_deeply([ uniq map { /^(.*\.pl)/ } @all ], [ sort keys %path_of ], '--all has every TAP file');
 
 my @releases = slurp_file("$root/sql/update/RELEASED") =~ /^([\d.]+) /mg;
 my @kits = grep { is_since($_, '1.2.0') } @releases;

@@ -1,4 +1,5 @@
 """Tests the handler without NATS. Each test is rolled back."""
+
 import os
 
 import django

@@ -2,13 +2,15 @@
 
 Start it with: pg-outbox handler:invoicing --timeout 30
 """
+
 from dataclasses import dataclass
 from decimal import Decimal
 
 from models import Invoice, sessions
+from sqlalchemy.orm import Session
+
 from pg_outbox import Event
 from pg_outbox.sqlalchemy import Queue, enqueue
-from sqlalchemy.orm import Session
 
 invoicing = Queue("invoicing", sessions)
 
@@ -24,5 +26,12 @@ def make_invoice(event: Event[Placed], session: Session) -> None:
     session.add(Invoice(order_id=order_id, total=total))
     # If a restore repeats the event, consumers recognize its derived id.
     # Give each further event another id, or it is dropped.
-    enqueue(session, "invoice", order_id, "issued", {"total": float(total)},
-            event_id=event.derive_id("invoicing issued"), on_conflict="return")
+    enqueue(
+        session,
+        "invoice",
+        order_id,
+        "issued",
+        {"total": float(total)},
+        event_id=event.derive_id("invoicing issued"),
+        on_conflict="return",
+    )

@@ -1,4 +1,5 @@
 """The tables of schema.sql and queue.sql, and the sessions for them."""
+
 from decimal import Decimal
 
 from sqlalchemy import create_engine
@@ -6,8 +7,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
 
 # The empty URL leaves the connection to PGHOST, PGDATABASE and so on.
 # PgBouncer before 1.21 cannot keep prepared statements.
-engine = create_engine("postgresql+psycopg://",
-                       connect_args={"prepare_threshold": None})
+engine = create_engine("postgresql+psycopg://", connect_args={"prepare_threshold": None})
 sessions = sessionmaker(engine)
 
 

@@ -1,5 +1,5 @@
 // Applications whose services find their transaction by themselves, each with its hook from docs/typescript.md.
-// test/t/typescript/library.pl saves those hooks as cls-hook.ts and typeorm-hook.ts.
+// clients/typescript/t/library.pl saves those hooks as cls-hook.ts and typeorm-hook.ts.
 import { ClsPluginTransactional, Transactional, TransactionHost } from '@nestjs-cls/transactional'
 import type { TransactionalAdapter } from '@nestjs-cls/transactional'
 import { TransactionalAdapterDrizzleOrm } from '@nestjs-cls/transactional-adapter-drizzle-orm'

@@ -1,4 +1,4 @@
-// What the handlers of docs/typescript.md take for granted. test/t/typescript/library.pl appends them, as handlers.ts.
+// What the handlers of docs/typescript.md take for granted. ../library.pl appends them, as handlers.ts.
 import pg from 'pg'
 import { Outbox } from 'pg-outbox-client'
 import { pgAdapter } from 'pg-outbox-client/pg'

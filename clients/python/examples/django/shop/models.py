@@ -1,4 +1,5 @@
 """The tables of schema.sql and queue.sql."""
+
 from django.db import models
 
 

@@ -1,4 +1,5 @@
 """Makes an invoice for each placed order. outbox_worker finds this module."""
+
 from dataclasses import dataclass
 from decimal import Decimal
 
@@ -20,5 +21,11 @@ def make_invoice(event: Event[Placed]) -> None:
     Invoice.objects.create(order_id=order_id, total=total)
     # If a restore repeats the event, consumers recognize its derived id.
     # Give each further event another id, or it is dropped.
-    enqueue("invoice", order_id, "issued", {"total": float(total)},
-            event_id=event.derive_id("invoicing issued"), on_conflict="return")
+    enqueue(
+        "invoice",
+        order_id,
+        "issued",
+        {"total": float(total)},
+        event_id=event.derive_id("invoicing issued"),
+        on_conflict="return",
+    )
