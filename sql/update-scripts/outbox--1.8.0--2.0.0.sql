@@ -49,10 +49,22 @@ BEGIN
     PERFORM set_config('search_path', script_path, true);
 END $$;
 
+-- ---- sql/update/restart_first.sql
+
+-- The statements below name symbols of the new library.
+DO $$
+BEGIN
+    IF pg_catalog.string_to_array(outbox.library_version(), '.')::integer[]
+        < pg_catalog.string_to_array('2.0.0', '.')::integer[] THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the server still runs an earlier library of outbox',
+            HINT = 'Restart the server, and repeat the update.';
+    END IF;
+END $$;
+
 -- ---- sql/update/short_timeouts.sql
 
--- The library has locked what this script alters by now, but one before 1.3.0 has only locked out the writers.
--- If the update needs a lock of theirs, it must fail before PostgreSQL makes one of them the victim of a deadlock.
+-- The library has locked the extension's own relations by now, and writers may be waiting for them. If the update needs
+-- a table of theirs, it must give up before PostgreSQL makes one of them the victim of a deadlock.
 DO $$
 BEGIN
     PERFORM pg_catalog.set_config(pg_catalog.concat('outbox_update.', name), pg_catalog.current_setting(name), true)
@@ -286,6 +298,21 @@ INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'adoption_advise_ef_c
 
 -- ---- sql/install/enqueue/adopt_row.sql
 
+CREATE OR REPLACE FUNCTION outbox.adoption_complaint(
+    headers text DEFAULT NULL, subject text DEFAULT NULL, content_type text DEFAULT NULL, occurred_at text DEFAULT NULL,
+    not_before timestamptz DEFAULT NULL, payload_size integer DEFAULT NULL)
+RETURNS text LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    detail text;
+BEGIN
+    PERFORM outbox.adoption_check(headers::jsonb, subject, content_type, occurred_at::timestamptz, not_before,
+                                  payload_size);
+    RETURN NULL;
+EXCEPTION
+    WHEN data_exception OR program_limit_exceeded THEN
+        GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
+        RETURN rtrim(format('%s. %s', SQLERRM, detail));
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{adoption_check, adoption_complaint, adoption_valid_headers,
                                      adoption_valid_metadata, adoption_enqueue}'::name[]), '1.4.0';
@@ -302,6 +329,144 @@ SELECT 'public', 'EXECUTE', unnest('{adoption_named_columns, adoption_body}'::na
 
 -- ---- sql/install/enqueue/adopt.sql
 
+CREATE OR REPLACE FUNCTION outbox.adopt(
+    "table" regclass, preset text DEFAULT NULL,
+    aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL, payload text DEFAULT NULL,
+    event_id text DEFAULT NULL, occurred_at text DEFAULT NULL, not_before text DEFAULT NULL, headers text DEFAULT NULL,
+    content_type text DEFAULT NULL, subject text DEFAULT NULL,
+    condition text DEFAULT NULL, backlog text DEFAULT NULL, sort text DEFAULT NULL, mark text DEFAULT NULL)
+RETURNS bigint LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    known record;
+    owner name;
+    missing text;
+    call text;
+    taking text;
+    marking text;
+    deadline timestamptz := clock_timestamp() + nullif(current_setting('lock_timeout'), '0')::interval;
+    taken bigint;
+    selected bigint;
+    marked bigint;
+    is_known boolean;
+    expiry text;
+BEGIN
+    PERFORM set_config('lc_monetary', outbox.money_locale(), true);
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE active_sql_transaction USING MESSAGE = 'outbox.adopt() needs the isolation level READ COMMITTED',
+            HINT = 'With an older snapshot it would miss rows that were committed while it waited for the lock.';
+    END IF;
+    IF EXISTS (SELECT FROM outbox.adoptions a WHERE a."table" = "table") THEN
+        RAISE duplicate_object USING MESSAGE = format('table %s is adopted already', "table"), HINT = 'outbox.unadopt() ends that.';
+    END IF;
+    PERFORM outbox.citus_refuse("table");
+    -- Its owner can give a column a type with casts of its own, which would run with a superuser's rights here and in the trigger.
+    SELECT r.rolname INTO owner FROM pg_class c JOIN pg_roles r ON r.oid = c.relowner
+    WHERE c.oid = "table" AND NOT r.rolsuper AND (SELECT s.rolsuper FROM pg_roles s WHERE s.rolname = current_user);
+    IF owner IS NOT NULL THEN
+        RAISE insufficient_privilege USING MESSAGE = format('a superuser can''t adopt table %s of role "%s"', "table", owner),
+            DETAIL = 'The table''s owner could make the trigger run its own code as a superuser.',
+            HINT = format('Adopt it as its owner: SELECT outbox.grant_producer(%L); SET ROLE %I.', owner, owner);
+    END IF;
+    -- The same holds for a member of the owner's role, which may have further rights.
+    SELECT r.rolname INTO owner FROM pg_class c JOIN pg_roles r ON r.oid = c.relowner
+    WHERE c.oid = "table" AND pg_has_role(r.oid, 'MEMBER') AND NOT pg_has_role(r.oid, current_user, 'MEMBER');
+    IF owner IS NOT NULL THEN
+        RAISE insufficient_privilege USING MESSAGE = format('role "%s" can''t adopt table %s of role "%s"', current_user, "table", owner),
+            DETAIL = 'The table''s owner could make the trigger run its own code with the adopter''s rights.',
+            HINT = format('Adopt it as its owner, which must be a producer: SET ROLE %I.', owner);
+    END IF;
+    known := outbox.adoption_preset("table", preset);
+    IF preset IS NOT NULL THEN
+        aggregate_type := coalesce(aggregate_type, known.aggregate_type);
+        aggregate_id := coalesce(aggregate_id, known.aggregate_id);
+        event_type := coalesce(event_type, known.event_type);
+        payload := coalesce(payload, known.payload);
+        event_id := coalesce(event_id, known.event_id);
+        occurred_at := coalesce(occurred_at, known.occurred_at);
+        not_before := coalesce(not_before, known.not_before);
+        content_type := coalesce(content_type, known.content_type);
+        condition := coalesce(condition, known.condition);
+        sort := coalesce(sort, known.sort);
+        mark := coalesce(mark, known.mark);
+    END IF;
+    SELECT string_agg(name, ', ') INTO missing
+    FROM (VALUES ('aggregate_type', aggregate_type), ('aggregate_id', aggregate_id), ('event_type', event_type), ('payload', payload)) v(name, expression)
+    WHERE expression IS NULL;
+    IF missing IS NOT NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('cannot determine %s for the rows of %s', missing, "table"),
+            DETAIL = CASE WHEN preset IS NULL THEN ''
+                     ELSE format('A table of preset "%s" has columns named %s.', preset, array_to_string(known.required, ', ')) END,
+            HINT = 'Pass these arguments as SQL expressions over the table''s columns.';
+    END IF;
+    call := outbox.adoption_call("table", aggregate_type, aggregate_id, event_type, payload, event_id, occurred_at, not_before, headers, content_type, subject);
+    -- Wolverine deletes an expired row without sending it. So such a row is marked, but makes no event.
+    expiry := CASE preset WHEN 'wolverine' THEN outbox.adoption_column("table", 'deliverby') END;
+    IF expiry IS NOT NULL THEN
+        call := format('CASE WHEN (%s <= clock_timestamp()) IS NOT TRUE THEN %s END', expiry, call);
+    END IF;
+    PERFORM outbox.adoption_advise("table", preset, condition IS NOT DISTINCT FROM known.condition);
+    IF preset = 'ef-core' THEN
+        PERFORM outbox.adoption_advise_ef_core("table", event_id IS NOT DISTINCT FROM known.event_id,
+                                               aggregate_id IS DISTINCT FROM known.aggregate_id);
+    END IF;
+    condition := coalesce(condition, 'true');
+    is_known := backlog IS NOT NULL OR coalesce(known.sure, condition <> 'true');
+    backlog := format('(%s) AND (%s)', condition, coalesce(backlog, 'true'));
+
+    -- A writer may hold an aggregate of the backlog while it waits for the table. Then it goes first.
+    FOR tries_left IN REVERSE 99..0 LOOP
+        DECLARE
+            has_table boolean := false;
+        BEGIN
+            -- Waits for whoever has written, or has claimed rows FOR UPDATE to publish them, and lets nobody do so until
+            -- the commit, readers excepted: who wrote before is seen below, who writes afterwards has the trigger.
+            PERFORM outbox.lock_table("table", 'EXCLUSIVE');
+            has_table := true;
+            IF NOT is_known THEN
+                EXECUTE format('SELECT count(*) FROM (SELECT FROM %s LIMIT 1) r', "table") INTO taken;
+                IF taken > 0 THEN
+                    RAISE invalid_parameter_value USING
+                        MESSAGE = format('cannot determine which rows of %s are not published yet', "table"),
+                        HINT = 'Pass a condition as backlog. ''false'' skips the unpublished rows too, and ''true'' '
+                               'repeats the published ones. For Debezium, see docs/reference/frameworks.md.';
+                END IF;
+            END IF;
+            taking := format(
+                'SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
+                call, "table", backlog, coalesce(sort, 'ctid'));
+            marking := outbox.adoption_marking("table", mark, backlog);
+            -- Expired rows are marked too, but don't count as taken.
+            IF expiry IS NOT NULL THEN
+                EXECUTE format('SELECT count(*) FROM %s r WHERE %s', "table", backlog) INTO selected;
+            END IF;
+            taken := outbox.count_giving_way(taking);
+            SELECT outbox.count_giving_way(marking) INTO marked WHERE marking IS NOT NULL;
+            IF marked > coalesce(selected, taken) THEN
+                RAISE invalid_parameter_value USING
+                    MESSAGE = format('the backlog of table %s changed while it was enqueued', "table"),
+                    DETAIL = 'Some rows would be marked as forwarded without an event.',
+                    HINT = 'Let condition and backlog depend only on the row. Use now() instead of clock_timestamp().';
+            END IF;
+            EXIT;
+        EXCEPTION WHEN deadlock_detected THEN
+            IF NOT has_table THEN
+                RAISE;
+            ELSIF tries_left = 0 OR clock_timestamp() > deadline THEN
+                RAISE deadlock_detected USING MESSAGE = format('could not enqueue the backlog of table %s', "table"),
+                    DETAIL = 'Transactions that held its aggregates or rows kept waiting for this one.',
+                    HINT = 'Repeat the call in a transaction of its own, when the application is quieter or paused.';
+            END IF;
+            PERFORM pg_sleep(0.1);
+        END;
+    END LOOP;
+
+    PERFORM outbox.adoption_install("table", call, condition, mark,
+        format('forwards rows to outbox, preset "%s", since epoch %s, after a backlog of %s', coalesce(preset, ''),
+               floor(extract(epoch FROM clock_timestamp())), taken));
+    PERFORM outbox.lastval_notice("table");
+    RETURN taken;
+END $$;
 CALL outbox.fix_settings('outbox.adopt');
 CALL outbox.fix_settings('outbox.unadopt');
 COMMENT ON COLUMN outbox.adoptions.table IS 'the adopted table';
@@ -346,6 +511,43 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'refusal_findings', NULL, 
 
 -- ---- sql/install/relay/waiting.sql
 
+CREATE OR REPLACE FUNCTION outbox.scheduled_events(relay integer, stream text) RETURNS bigint
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN (SELECT coalesce(sum(w.scheduled), 0) FROM outbox.relay_waits() w
+            WHERE w.relay = coalesce($1, w.relay) AND w.stream IS NOT DISTINCT FROM $2);
+END $$;
+CREATE OR REPLACE FUNCTION outbox.waiting_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'too_many_waiting',
+               format('relay %s reads no new events, because outbox.max_waiting_aggregates is reached', w.relay), NULL
+        FROM outbox.relay_waits() w WHERE w.is_crowded;
+    IF NOT EXISTS (SELECT FROM outbox.relay_counters() c WHERE c.pid IS NOT NULL AND c.late_since IS NOT NULL) THEN
+        -- A relay judges nothing while it hangs, or between the calls of its client. Its figure may be a second old.
+        RETURN QUERY
+            SELECT 'backlog_late', format('relay %s: an event has been waiting since %s', w.relay, w.due_from), NULL
+            FROM outbox.relay_waits() w WHERE w.due_from < clock_timestamp() - outbox.lag_limit() - interval '1 s';
+        IF FOUND THEN
+            RETURN;
+        END IF;
+        RETURN QUERY
+            SELECT 'backlog_late',
+                   coalesce('the event at position ' || e.position || ' has been waiting since ' || e.since,
+                            format('the old events after position %s are not all read yet', s.position)),
+                   NULL
+            FROM (SELECT w.unread_from - 1, true FROM outbox.relay_waits() w WHERE w.unread_from IS NOT NULL
+                  UNION ALL
+                  -- Nobody knows the events of a relay that has left, until the others have taken its slots.
+                  SELECT (SELECT coalesce(max(m.position), 0) FROM outbox.watermark m), sum(r.slots) < 64
+                  FROM outbox.status() r WHERE r.database = current_database() AND r.pid IS NOT NULL
+                 ) s (position, is_unread),
+                 outbox.first_late_event(s.position) e
+            WHERE e.position IS NOT NULL OR s.is_unread AND NOT e.is_sure
+            ORDER BY e.since LIMIT 1;
+    END IF;
+END $$;
 CALL outbox.declare_reason('too_many_waiting', 'critical', found_by => 'outbox.waiting_findings',
     section => 'Too many waiting aggregates', meaning => 'a relay has reached outbox.max_waiting_aggregates',
     remedy => 'Raise outbox.max_waiting_aggregates and reload, or end what makes the aggregates wait.');
@@ -493,6 +695,39 @@ COMMENT ON COLUMN outbox.routes.stream_config IS
 'fields that replace those of outbox.stream_config when a stream is created';
 COMMENT ON COLUMN outbox.routes.routed_by IS 'who called outbox.route()';
 COMMENT ON COLUMN outbox.routes.routed_at IS 'when the route was made or last changed';
+CREATE OR REPLACE FUNCTION outbox.route(
+    aggregate_type text, stream text, subject_template text DEFAULT NULL, partitions integer DEFAULT 1, stream_config jsonb DEFAULT NULL)
+RETURNS text[] LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    wanted outbox.routing := ROW(aggregate_type, stream, subject_template, partitions, nullif(stream_config, 'null'), session_user, clock_timestamp());
+    replaced outbox.route_partitions[];
+    old_streams text[];
+BEGIN
+    IF num_nulls(aggregate_type, stream, partitions) > 0 THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'aggregate_type, stream and partitions must not be null',
+            DETAIL = 'A route leads one aggregate type to one stream, or to its partitions.', HINT = 'outbox.unroute() removes a route.';
+    END IF;
+    -- An older snapshot would hide a route that collides with this one.
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE feature_not_supported USING MESSAGE = 'routes can only be made at isolation level READ COMMITTED',
+            DETAIL = 'A route is checked against all others.', HINT = 'Call outbox.route() in a transaction of its own.';
+    END IF;
+    wanted.subject_template := coalesce(subject_template,
+        lower(stream COLLATE "C") || CASE WHEN partitions > 1 THEN '.{partition}' ELSE '' END || '.{aggregate_type}.{event_path}');
+    PERFORM outbox.check_route(wanted);
+    LOCK TABLE outbox.routing IN SHARE ROW EXCLUSIVE MODE;
+    replaced := ARRAY(SELECT p FROM outbox.route_partitions p WHERE p.aggregate_type = aggregate_type);
+    old_streams := (SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type);
+    DELETE FROM outbox.routing r WHERE r.aggregate_type = aggregate_type;
+    INSERT INTO outbox.routing SELECT wanted.*;
+    PERFORM outbox.check_route_fits(wanted);
+    PERFORM outbox.warn_of_old_streams(replaced);
+    PERFORM outbox.warn_of_overtaking(aggregate_type, old_streams);
+    PERFORM outbox.note_route_of_spare();
+    PERFORM outbox.tell_relays();
+    RETURN (SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type);
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'route', '1.1.0'), ('operator', 'EXECUTE', 'unroute', '1.1.0'), ('monitor', 'SELECT', 'routes', '1.1.0'),
     ('monitor', 'EXECUTE', 'partition_of', '1.1.0'), ('monitor', 'EXECUTE', 'stream_of', '1.1.0'), ('reader', 'EXECUTE', 'stream_of', '1.1.0'),
@@ -503,6 +738,25 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 
 
 -- ---- sql/install/relay/audit.sql
 
+CREATE OR REPLACE FUNCTION outbox.audit_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_column
+DECLARE
+    most CONSTANT integer := 1000;
+    passed bigint[];
+BEGIN
+    passed := ARRAY(SELECT r.position FROM (SELECT d.position, d.last_error FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = 'r' LIMIT most) r
+                    WHERE starts_with(r.last_error, 'outbox relay: the watermark had passed'));
+    passed := passed || ARRAY(SELECT outbox.passed_positions((SELECT max(w.position) FROM outbox.watermark w), most));
+    RETURN QUERY
+        SELECT 'events_unacknowledged', format('%s events were skipped without an acknowledgement; the first has position %s',
+                   concat(CASE WHEN count(*) >= most THEN 'at least ' END, count(DISTINCT p)), min(p)), NULL::text
+        FROM unnest(passed) p HAVING count(*) > 0
+        UNION ALL
+        SELECT 'sequence_altered', format('sequence outbox.position has INCREMENT %s CACHE %s %s', s.seqincrement, s.seqcache,
+                                          CASE WHEN s.seqcycle THEN 'CYCLE' ELSE 'NO CYCLE' END), NULL
+        FROM pg_sequence s WHERE s.seqrelid = 'outbox.position'::regclass AND (s.seqcache <> 1 OR s.seqincrement < 0 OR s.seqcycle);
+END $$;
 CALL outbox.declare_reason('events_unacknowledged', 'warning', found_by => 'outbox.audit_findings',
     section => 'Events without acknowledgement', meaning => 'relays have skipped events without an acknowledgement',
     remedy => 'No action is needed: a relay sends these events. They may arrive after later events of their '
@@ -517,15 +771,133 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{range_unacknowledg
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'stream_servers', '1.4.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{stream_details, require_unlimited_streams}'::name[]), '1.2.0';
+CREATE OR REPLACE FUNCTION outbox.lint_streams(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+#variable_conflict use_column
+DECLARE
+    many_subjects CONSTANT bigint := 100000;
+    has_events boolean;
+BEGIN
+    -- A database that only consumes has a subject template too, but the stream's subjects are not made from it.
+    has_events := EXISTS (SELECT FROM outbox.log) OR EXISTS (SELECT FROM outbox.purges p WHERE p.events > 0);
+    RETURN QUERY
+    SELECT 'stream ' || s.stream, f.problem, f.reason, f.remedy, f.severity
+    FROM (SELECT DISTINCT ON (stream) * FROM outbox.stream_facts() ORDER BY stream, looked_at DESC) s
+    CROSS JOIN LATERAL (SELECT s.stream = current_setting('outbox.stream') AND strpos(current_setting('outbox.subject_template'), '{aggregate_id}') > 0 AS by_setting,
+                               count(*) > 0 AS routed, coalesce(bool_or(strpos(p.subject_template, '{aggregate_id}') > 0), false) AS by_route
+                        FROM outbox.route_partitions p WHERE p.stream = s.stream) ids
+    CROSS JOIN LATERAL (SELECT min(d.minor_version) AS minor
+                        FROM outbox.stream_servers() d WHERE d.stream = s.stream) server
+    CROSS JOIN LATERAL (VALUES
+        (s.seen AND s.retention = 'limits' AND s.max_age = 0 AND s.max_bytes = 0 AND s.max_messages = 0,
+         'has no limit of age or size', 'It grows until the storage of NATS is full, and then nothing is published.',
+         format('Set a limit: nats stream edit %s --max-age=7d. For a stream that the relay creates, set "max_age" or '
+                '"max_bytes" in outbox.stream_config. A consumer loses the messages that the limit removes before it '
+                'has read them.',
+                outbox.shell_word(s.stream)), 'warning'),
+        (s.max_age BETWEEN 1 AND 59999999999,
+         'keeps events for less than a minute',
+         format('Its max_age is %s seconds. A max_age without a unit is in nanoseconds.', trim_scale(s.max_age / 1e9)),
+         format('Raise it: nats stream edit %s --max-age=7d. In a stream_config, write "max_age": "7d".',
+                outbox.shell_word(s.stream)), 'warning'),
+        (s.max_bytes BETWEEN 1 AND 102399,
+         'keeps less than 100 kB', format('Its max_bytes is %s. A max_bytes without a unit is in bytes.', s.max_bytes),
+         format('Raise it: nats stream edit %s --max-bytes=10GB. In a stream_config, write "max_bytes": "10GB".',
+                outbox.shell_word(s.stream)), 'warning'),
+        -- A server of 2.10 does not say which patch release it is.
+        (s.discards_new AND s.max_bytes > 0 AND server.minor <= 10,
+         'can lose events at max_bytes on nats-server before 2.10.5',
+         format('Those versions can remove old messages in spite of "discard": "new". Its server has version 2.%s.',
+                server.minor),
+         'Use nats-server 2.10.5 or later, or limit the stream with max_msgs instead.',
+         CASE server.minor WHEN 9 THEN 'warning' ELSE 'info' END),
+        (s.clustered AND s.replicas = 1,
+         'has one replica on a cluster', 'Publishing stops while its server is down, and published events are lost with that server''s disk.',
+         format('Add replicas: nats stream edit %s --replicas=3. For a stream that the relay creates, see "num_replicas" in outbox.stream_config.',
+                outbox.shell_word(s.stream)), 'warning'),
+        (s.subjects >= many_subjects OR s.seen AND (ids.by_setting AND has_events OR ids.by_route),
+         'has a number of subjects that grows with the aggregates',
+         format('NATS keeps each subject in memory for as long as it has a message. The stream has %s now.', s.subjects),
+         format('Leave the aggregate''s id out of the subjects: %s, after changing the filters of consumers.',
+                CASE WHEN ids.routed AND NOT ids.by_setting THEN 'call outbox.route() with another subject_template'
+                     ELSE 'set outbox.subject_template to ''outbox.{aggregate_type}.{event_path}''' END),
+         CASE WHEN s.subjects >= many_subjects THEN 'warning' ELSE 'info' END),
+        (s.in_memory OR s.persists_late,
+         'acknowledges events that are not on disk', 'Published events are lost when its servers stop.',
+         'Create the stream with file storage and the default persist_mode.', 'warning'),
+        (NOT s.seen,
+         'takes events, but JetStream''s API does not show it', 'Its limits and storage are not checked, and batches, times to live and schedules are not used.',
+         'Set outbox.jetstream_domain or outbox.jetstream_api_prefix, or permit the NATS user to publish to $JS.API.STREAM.INFO.*.', 'warning')
+    ) f (found, problem, reason, remedy, severity)
+    WHERE f.found
+    UNION ALL
+    SELECT 'stream ' || s.stream, 'lacks configured fields: ' || s.lacking,
+           'They have no effect. Either this nats-server does not know them, or the stream was created without them.',
+           format('Check their spelling in outbox.stream_config or the route. To change the stream: nats stream edit %s',
+                  outbox.shell_word(s.stream)), 'warning'
+    FROM (SELECT DISTINCT ON (stream) * FROM outbox.stream_details() ORDER BY stream, looked_at DESC) s
+    WHERE s.lacking <> ''
+    UNION ALL
+    SELECT 'libnats ' || l.version, format('is newer than %s, the last version that this release of outbox knows', l.known_up_to),
+           'The relay works, but without its fast paths: it takes about 2.5 times the CPU time for an event.',
+           format('Update outbox, or install libnats %s.', l.known_up_to), 'warning'
+    FROM outbox.nats_library() l WHERE NOT l.known;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.storage_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+    -- Streams share the storage of their account, which is reported once.
+    SELECT DISTINCT ON (f.words, f.whose, f.most) 'storage_nearly_full', format(f.words, s.stream, f.used, f.most, s.looked_at), NULL::text
+    FROM (SELECT DISTINCT ON (stream) * FROM outbox.stream_facts() ORDER BY stream, looked_at DESC) s CROSS JOIN LATERAL (VALUES
+        (true, s.in_memory::text, s.account_bytes, s.account_max_bytes, 'the account of stream %s used %s of its %s bytes at %s'),
+        (s.discards_new, s.stream, s.bytes, s.max_bytes, 'stream %s used %s of its %s bytes at %s'),
+        (s.discards_new, s.stream, s.messages, s.max_messages, 'stream %s held %s of at most %s messages at %s')
+    ) f (refuses, whose, used, most, words)
+    WHERE f.refuses AND f.most > 0 AND f.used >= 0.8 * f.most
+    ORDER BY f.words, f.whose, f.most, s.looked_at DESC;
+END $$;
 CALL outbox.declare_reason('storage_nearly_full', 'warning', found_by => 'outbox.storage_findings',
     section => 'Storage nearly full', meaning => 'an account or a stream has used 80 % of its storage',
     remedy => 'Raise the limit. Or give the account''s streams a max_age or max_bytes, or remove messages: a '
               'consumer that has not read the removed messages loses them.');
+CREATE OR REPLACE FUNCTION outbox.stream_remedy(state text, last_error text) RETURNS text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF state IN ('not connected', 'stream unavailable') THEN
+        RETURN outbox.relay_hint(state <> 'not connected', last_error);
+    END IF;
+    RETURN NULL;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'relay_hint', '1.2.0');
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{stream_facts, nats_library, lint_streams, storage_findings, stream_remedy}'::name[]);
 
 -- ---- sql/install/relay/stream_status.sql
 
+CREATE OR REPLACE FUNCTION outbox.stream_states(
+    OUT stream text, OUT state text, OUT since timestamptz, OUT backlog bigint, OUT oldest_pending_age interval, OUT in_flight bigint, OUT last_error text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    worst_last CONSTANT text[] := '{active, idle, waiting, paused, starting, not running, lease expired, not connected, refusing, broker unavailable, stream unavailable}';
+    without_relay text;
+    total bigint;
+BEGIN
+    SELECT min(s.state) FILTER (WHERE s.state IN ('library not preloaded', 'not running', 'starting', 'not armed', 'version mismatch', 'invalid setting')), sum(s.backlog)
+    INTO without_relay, total FROM outbox.status() s WHERE s.database = current_database();
+    RETURN QUERY
+        WITH shown AS (SELECT * FROM outbox.relay_streams()),
+        names AS (SELECT r.stream FROM shown r UNION SELECT p.stream FROM outbox.route_partitions p
+                  UNION SELECT current_setting('outbox.stream') WHERE NOT EXISTS (SELECT FROM shown))
+        -- A relay with only one stream stops reading when that is stuck, so its own count would be too low.
+        SELECT n.stream, coalesce(w.state, without_relay, 'unknown'), w.since, CASE WHEN count(*) OVER () = 1 THEN total ELSE w.backlog END,
+               w.oldest_pending_age, w.in_flight, w.last_error
+        FROM names n LEFT JOIN (
+            SELECT DISTINCT ON (r.stream) r.stream, r.state, r.since, (sum(r.backlog) OVER same)::bigint AS backlog, max(r.oldest_pending_age) OVER same AS oldest_pending_age,
+                   (sum(r.in_flight) OVER same)::bigint AS in_flight, r.last_error
+            FROM shown r WINDOW same AS (PARTITION BY r.stream)
+            ORDER BY r.stream, array_position(worst_last, r.state) DESC, r.last_error IS NULL, r.since) w ON w.stream = n.stream;
+END $$;
 CALL outbox.copy_comments('outbox.stat_streams', 'outbox.stream_status');
 COMMENT ON COLUMN outbox.stream_status.state IS 'as in outbox.status(), or refusing, or unknown';
 COMMENT ON COLUMN outbox.stream_status.since IS 'when this state began';
@@ -537,6 +909,18 @@ COMMENT ON COLUMN outbox.stream_status.in_flight IS 'events sent and not yet ans
 COMMENT ON COLUMN outbox.stream_status.last_error IS 'the source, code and text of the last failure';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'shell_word', '1.2.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'stream_is_paused', '1.2.0');
+CREATE OR REPLACE FUNCTION outbox.stream_findings(OUT stream text, OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+    SELECT DISTINCT ON (s.stream) s.stream, CASE s.state WHEN 'not connected' THEN 'not_connected' WHEN 'broker unavailable' THEN 'circuit_open' ELSE 'stream_trouble' END,
+           format('stream %s: %s since %s%s', s.stream, s.state, s.since, ': ' || s.last_error), outbox.named_stream_remedy(s.stream, s.state, s.last_error)
+    FROM (SELECT r.*, bool_or(r.routed) OVER same AND bool_or(r.state NOT IN ('not connected', 'starting')) OVER same AS apart
+          FROM outbox.relay_streams() r WINDOW same AS (PARTITION BY r.relay)) s
+    WHERE s.apart AND s.state IN ('not connected', 'stream unavailable', 'broker unavailable', 'refusing')
+    ORDER BY s.stream, s.since;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('monitor', 'SELECT', 'stream_status', '1.1.0'), ('monitor', 'EXECUTE', 'stream_states', '1.1.0'),
     ('owner', 'ALL', 'relay_streams', '1.1.0'), ('owner', 'ALL', 'named_stream_remedy', '1.1.0'), ('owner', 'ALL', 'stream_findings', '1.1.0');
@@ -548,6 +932,47 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'error_counts');
 
 -- ---- sql/install/relay/health.sql
 
+CREATE OR REPLACE FUNCTION outbox.relay_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    workers integer := current_setting('outbox.workers')::integer;
+    troubled text;
+    named text[] := '{}';
+    locked_out boolean := EXISTS (SELECT FROM outbox.lock_findings() f WHERE f.reason = 'relay_waits_for_lock');
+    exit_error text;
+BEGIN
+    SELECT outbox.relay_exit_error() INTO exit_error
+    FROM outbox.status() s WHERE s.database = current_database() AND s.relay < 8 HAVING count(*) < workers;
+    RETURN QUERY SELECT 'relay_failed', 'a relay was ended by: ' || exit_error, NULL WHERE exit_error IS NOT NULL;
+    FOR troubled, reason, detail, remedy IN SELECT * FROM outbox.stream_findings() LOOP
+        named := named || troubled;
+        RETURN NEXT;
+    END LOOP;
+    RETURN QUERY
+        SELECT CASE s.state WHEN 'not running' THEN CASE workers WHEN 0 THEN 'relays_off' ELSE 'relay_missing' END
+                   WHEN 'starting' THEN 'relay_starting' WHEN 'lease expired' THEN 'relay_frozen' WHEN 'not connected' THEN 'not_connected'
+                   WHEN 'stream unavailable' THEN 'stream_trouble' WHEN 'broker unavailable' THEN 'circuit_open'
+                   WHEN 'not armed' THEN 'not_armed' WHEN 'version mismatch' THEN 'wrong_version' END,
+               CASE s.state WHEN 'not running' THEN format('this database has %s; pending events: %s', coalesce('had no relay since ' || s.since, 'no relay'), coalesce(s.backlog, 0))
+                   ELSE format('%s%s since %s%s', 'relay ' || s.relay || ' (process ' || s.pid || '): ', s.state, s.since, ': ' || s.last_error) END,
+               outbox.stream_remedy(s.state, s.last_error)
+        FROM outbox.status() s WHERE s.database = current_database() AND s.state NOT IN ('active', 'paused', 'idle', 'waiting') AND NOT (s.state = 'lease expired' AND s.slots > 0)
+            AND s.state <> 'invalid setting' -- outbox.setting_findings() reports that.
+            AND NOT (s.state = 'not running' AND (locked_out OR exit_error IS NOT NULL))
+            AND NOT (s.state IN ('not connected', 'stream unavailable', 'broker unavailable') AND s.stream = ANY (named))
+        UNION ALL
+        SELECT 'relay_frozen', format('relay %s (process %s, %s): its lease has expired, but no other relay can take over while its transaction is open', s.relay, s.pid, s.server),
+               format('SELECT pg_terminate_backend(%s); -- Run it as a superuser.', s.pid)
+        FROM outbox.status() s WHERE s.database = current_database() AND s.state = 'lease expired' AND s.slots > 0
+        UNION ALL
+        SELECT 'relays_missing', format('only %s of %s relays are running', count(*), workers), NULL
+        FROM outbox.status() s WHERE s.database = current_database() AND s.relay < 8 HAVING count(*) BETWEEN 1 AND workers - 1
+            AND exit_error IS NULL
+        UNION ALL
+        SELECT 'backlog_late', format('relay %s: an event has been waiting since %s', c.relay, c.late_since), NULL
+        FROM outbox.relay_counters() c WHERE c.pid IS NOT NULL AND c.late_since IS NOT NULL;
+END $$;
 CALL outbox.declare_reason('not_armed', 'warning', found_by => 'outbox.relay_findings',
     section => 'Not armed', meaning => 'this database is a copy, or was disarmed',
     remedy => 'A staging copy first needs its own NATS server and archive. A copy of a sidecar must also drop '
@@ -591,6 +1016,50 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'relay_exit_error', NULL, 
 
 -- ---- sql/install/retention/clock.sql
 
+CREATE OR REPLACE FUNCTION outbox.clock_history(
+    OUT boot text, OUT booted timestamptz, OUT since timestamptz, OUT until timestamptz, OUT shift interval, OUT is_current boolean)
+RETURNS SETOF record LANGUAGE plpgsql STABLE ROWS 4 SET search_path = pg_catalog, pg_temp SET timezone = 'UTC' AS $$
+#variable_conflict use_column
+DECLARE
+    here record;
+    last outbox.clock_spans;
+    origin timestamptz;
+    now timestamptz;
+    jumped boolean;
+BEGIN
+    SELECT r.boot, r.until AS uptime, r.booted + r.until AS clock INTO here FROM outbox.clock_readings() r;
+    IF NOT FOUND THEN
+        RETURN QUERY SELECT NULL::text, NULL::timestamptz, '-infinity'::timestamptz, clock_timestamp(), '0'::interval, true;
+        RETURN;
+    END IF;
+    SELECT * INTO last FROM outbox.clock_spans s ORDER BY s.since DESC, s.until DESC, s.shift LIMIT 1;
+    IF NOT FOUND THEN
+        last := ROW (NULL, NULL, '-infinity', here.clock, '0');
+    END IF;
+    IF last.boot = here.boot AND last.booted + here.uptime > last.until - interval '1 min' THEN
+        origin := last.booted;
+    ELSIF last.boot IS NULL AND last.until BETWEEN here.clock - here.uptime AND here.clock THEN
+        origin := here.clock - here.uptime;
+    ELSE
+        -- Nothing tells how long a reboot or a failover took, so steady time goes on from the last record.
+        origin := last.until + interval '1 ms' - here.uptime;
+    END IF;
+    now := origin + here.uptime;
+    jumped := origin IS DISTINCT FROM last.booted OR here.clock - now - last.shift NOT BETWEEN '-1 s' AND '1 s';
+    -- The last span may have lasted until this moment.
+    RETURN QUERY
+        SELECT s.*, false FROM outbox.clock_spans s WHERE (s.since, s.shift) <> (last.since, last.shift)
+        UNION ALL SELECT last.boot, last.booted, last.since,
+                         CASE WHEN jumped THEN now ELSE here.clock - last.shift END, last.shift, NOT jumped
+        UNION ALL SELECT here.boot, origin, now, now, here.clock - now, true WHERE jumped;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.add_clock_spans() RETURNS bigint LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    WITH added AS (
+        INSERT INTO outbox.clock_spans SELECT h.boot, h.booted, h.since, h.until, h.shift FROM outbox.clock_history() h
+        WHERE NOT EXISTS (SELECT FROM outbox.clock_spans s WHERE s.since = h.since AND s.shift = h.shift AND (s.until >= h.until OR h.is_current))
+        RETURNING 1)
+    SELECT count(*) FROM added
+$$;
 CALL outbox.declare_reason('clock_jumped', 'warning', found_by => 'outbox.clock_findings',
     section => 'Clock jumped', meaning => 'the system''s clock was set within the last hour',
     remedy => 'Check the system''s clock and its time source. The warning ends when the clock is set back, or after '
@@ -604,11 +1073,36 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{awaited_dumps, run
 
 -- ---- sql/install/retention/stream_checks.sql
 
+CREATE OR REPLACE FUNCTION outbox.unchecked_streams(OUT stream text, OUT is_tried boolean)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT m.stream, u.unchecked IS TRUE
+        FROM outbox.stream_mark m, outbox.stream_is_unchecked(m.stream) u (unchecked)
+        WHERE u.unchecked IS NOT FALSE AND NOT m.absent;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'owner', 'ALL', unnest('{stream_is_unchecked, unchecked_streams, check_trouble}'::name[]), '1.4.0';
 
 -- ---- sql/install/retention/ranges.sql
 
+CREATE OR REPLACE FUNCTION outbox.range_keeps(child integer, before timestamptz, dead_before timestamptz, max_rows integer)
+RETURNS SETOF bigint LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY SELECT k FROM outbox.range_keeps_dead(child, before, dead_before) k
+                 UNION ALL SELECT k FROM outbox.range_unacknowledged(child, max_rows) k LIMIT max_rows;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.range_trouble(child integer) RETURNS text
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN coalesce('this database is not armed: ' || outbox.not_armed_because(),
+                    CASE WHEN pg_is_in_recovery() THEN 'this server is a standby: ask the primary'
+                         WHEN EXISTS (SELECT FROM outbox.status() s WHERE s.state = 'library not preloaded')
+                             THEN 'the library is not preloaded' END,
+                    (SELECT f.detail FROM outbox.version_findings() f),
+                    (SELECT min(f.detail) FROM outbox.setting_findings() f),
+                    outbox.dump_trouble(), outbox.archive_trouble(child), outbox.lock_trouble(child));
+END $$;
 CALL outbox.fix_settings('outbox.ranges');
 CALL outbox.declare_reason('retention_held_up', 'warning', found_by => 'outbox.retention_findings',
     also_found_by => 'outbox.dump_findings',
@@ -721,6 +1215,34 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'replay_findings', NULL, '
 
 -- ---- sql/install/replay/filters.sql
 
+CREATE OR REPLACE FUNCTION outbox.check_filter(filter text) RETURNS void
+LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+#variable_conflict use_variable
+DECLARE
+    matches boolean;
+    advice text;
+    template text;
+BEGIN
+    -- Only real events show whether a dot belongs to the aggregate or to the event type.
+    WITH templates AS (
+        SELECT p.subject_template FROM outbox.route_partitions p UNION ALL SELECT current_setting('outbox.subject_template')
+    ), examples AS MATERIALIZED (
+        SELECT l.aggregate_type, l.aggregate_id, outbox.subject_of(l.aggregate_type, l.aggregate_id, l.event_type, l.subject) AS subject,
+               coalesce((SELECT replace(r.subject_template, '{partition}', outbox.partition_of(l.aggregate_id, r.partitions)::text)
+                         FROM outbox.routing r WHERE r.aggregate_type = l.aggregate_type), current_setting('outbox.subject_template')) AS template
+        FROM outbox.log l ORDER BY l.position DESC LIMIT 1000
+    )
+    SELECT (SELECT bool_or(outbox.subject_matches(filter, e.subject)) FROM examples e), c.advice, c.template INTO matches, advice, template
+    FROM (SELECT 1 AS rank, a AS advice, e.template FROM examples e, outbox.encoded_filter(filter, e.aggregate_type, e.aggregate_id, e.template) a
+          WHERE outbox.subject_matches(a, e.subject)
+          UNION ALL SELECT 2, outbox.encoded_filter(filter, '', '', t.subject_template), t.subject_template FROM templates t) c
+    WHERE c.advice IS NOT NULL ORDER BY c.rank, c.advice, c.template LIMIT 1;
+    IF advice IS NOT NULL AND matches IS NOT TRUE THEN
+        RAISE WARNING USING MESSAGE = format('subject filter "%s" ignores how subjects are encoded', filter),
+            DETAIL = format('In subjects of the template "%s", values are percent-encoded, and only {event_path} keeps dots.', template),
+            HINT = format('Use the filter "%s". See docs/subjects.md.', advice);
+    END IF;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{encoded_filter, check_filter}'::name[]), '1.1.0';
 
 -- ---- sql/install/replay/replay.sql
@@ -729,6 +1251,84 @@ CALL outbox.fix_settings('outbox.replay_query');
 COMMENT ON COLUMN outbox.sent_payloads.position IS 'the position of the event';
 COMMENT ON COLUMN outbox.sent_payloads.kind IS 'j for JSON, t for text, x for bytes';
 COMMENT ON COLUMN outbox.sent_payloads.bytes IS 'JSON is in UTF-8, and a text is in the encoding of the database';
+CREATE OR REPLACE FUNCTION outbox.replay_for(
+    caller oid, subject text, event_type text, aggregate_type text, aggregate_id text,
+    from_time timestamptz, to_time timestamptz, from_position bigint, to_position bigint,
+    target_stream text, target_prefix text, target_url text, rate integer,
+    query text, archive text, clickhouse text, dry_run boolean,
+    OUT batch_id uuid, OUT of_type text, OUT events bigint, OUT bytes bigint, OUT first_position bigint, OUT last_position bigint,
+    OUT first_time timestamptz, OUT last_time timestamptz)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    job outbox.replay_job;
+    asked outbox.replay_job;
+    has_target boolean := num_nonnulls(target_stream, target_prefix, target_url) > 0;
+BEGIN
+    IF num_nonnulls(query, archive, clickhouse) > 1 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'query, archive and clickhouse exclude each other';
+    END IF;
+    -- The routes are a target only for a caller who says dry_run => false.
+    has_target := has_target OR dry_run IS FALSE AND EXISTS (SELECT FROM outbox.routing);
+    IF NOT dry_run AND NOT has_target THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'a replay needs a target',
+            HINT = format('Name the stream: target_stream => %L.', current_setting('outbox.stream'));
+    END IF;
+    job.batch_id := gen_random_uuid();
+    job.requested_by := session_user;
+    job.requested_at := clock_timestamp();
+    job.source := CASE WHEN query IS NOT NULL THEN 'query' WHEN archive IS NOT NULL THEN 'archive' WHEN clickhouse IS NOT NULL THEN 'clickhouse' ELSE 'log' END;
+    job.source_text := coalesce(query, archive, clickhouse);
+    job.subject := subject; job.event_type := event_type; job.aggregate_type := aggregate_type; job.aggregate_id := aggregate_id;
+    job.from_time := coalesce(from_time, '-infinity'); job.to_time := coalesce(to_time, 'infinity');
+    job.from_position := coalesce(from_position, 1); job.to_position := coalesce(to_position, 9223372036854775807);
+    job.has_start := from_position IS NOT NULL OR job.from_time > '-infinity';
+    job.target_url := target_url; job.target_stream := target_stream; job.target_prefix := target_prefix; job.rate := rate;
+    job.state := 'queued'; job.done := 0; job.run_done := 0; job.repeated := 0; job.ahead := 0; job.runs := 0; job.position_reached := 0;
+    job.not_due := 0;
+    PERFORM outbox.check_replay(job, caller);
+    PERFORM outbox.check_filter(subject);
+    PERFORM outbox.require_lease(is_deferrable => true) WHERE has_target AND dry_run IS NOT TRUE;
+    -- Midnight is on a quarter of an hour in every time zone.
+    IF from_time = to_time AND isfinite(to_time) AND extract(epoch FROM to_time) % 900 = 0 THEN
+        RAISE WARNING USING MESSAGE = 'the time range of the replay is a single instant',
+            HINT = 'A date alone is its midnight. For a whole day, give the next day as to_time.';
+    END IF;
+    IF job.source = 'log' THEN
+        asked := job;
+        -- The functions below use their caller's snapshot, which must be taken after the locks.
+        -- These also keep every range until the transaction ends.
+        PERFORM FROM outbox.log WHERE (SELECT outbox.snapshot_is_complete()) LIMIT 1;
+        SELECT p.from_position, p.to_position INTO job.from_position, job.to_position
+        FROM outbox.positions_between(job.from_position, job.to_position, job.from_time, job.to_time) p;
+        PERFORM outbox.report_removed(asked, NOT has_target OR dry_run IS TRUE);
+        -- The source knows by time, and not by position, which events it lacks.
+        IF from_position IS NULL AND to_position IS NULL THEN
+            job := outbox.plan_takeovers(job, only_warn => NOT has_target OR dry_run IS TRUE);
+        ELSE
+            PERFORM outbox.check_takeovers(from_position, to_position, from_time, to_time, job.has_start,
+                                           only_warn => NOT has_target OR dry_run IS TRUE);
+        END IF;
+        SELECT coalesce(array_agg(r.generation), '{1}') INTO job.ranges FROM outbox.ring r;
+    ELSIF job.source <> 'query' THEN
+        PERFORM outbox.report_unarchived(job, NOT has_target OR dry_run IS TRUE);
+        PERFORM outbox.report_undated_copy(job.from_time, job.to_time);
+        -- The other sidecars may have written to this archive too.
+        PERFORM outbox.check_takeovers(from_position, to_position, from_time, to_time, true, only_warn => true);
+    END IF;
+    IF (NOT has_target OR dry_run) AND job.takeover_position IS NOT NULL THEN
+        RETURN QUERY SELECT NULL::uuid, s.* FROM outbox.survey_with_takeovers(job) s;
+        RETURN;
+    ELSIF NOT has_target OR dry_run THEN
+        RETURN QUERY SELECT NULL::uuid, s.* FROM outbox.replay_survey(job) s;
+        RETURN;
+    END IF;
+    PERFORM outbox.require_armed();
+    INSERT INTO outbox.replay_job SELECT job.*;
+    PERFORM outbox.tell_replayers();
+    batch_id := job.batch_id;
+    RETURN NEXT;
+END $$;
 CALL outbox.fix_settings('outbox.replay_for');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'replay');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'removed_between', '1.1.0');
@@ -761,6 +1361,41 @@ COMMENT ON COLUMN outbox.stream_losses.evidence IS 'what the relay saw the last 
 COMMENT ON COLUMN outbox.stream_losses.to_position IS 'the stream''s events up to this position are concerned';
 COMMENT ON COLUMN outbox.stream_losses.unverifiable IS 'how many of them the last verify could not judge; null before a verify';
 COMMENT ON COLUMN outbox.stream_losses.remedy IS 'the call that verifies and repairs them';
+CREATE OR REPLACE FUNCTION outbox.stream_loss_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'stream_lost_events', format('stream %s may have lost events up to position %s, noticed at %s: %s%s%s', l.stream, l.to_position, l.noticed_at, l.evidence,
+                                            '; a verify could not judge ' || nullif(l.unverifiable, 0) || ' events, so replay them if they are needed',
+                                            '; ' || outbox.removed_events(l.to_position) || ', and the remedy does not send these')
+                   || '; first prepare its readers, see docs/recovery.md',
+               -- Forgetting releases the only copy, so it is advised only if the last verify has left nothing to repair.
+               CASE WHEN l.unverifiable > 0 AND EXISTS (
+                        SELECT FROM outbox.stream_loss s
+                        JOIN outbox.verify_runs r ON r.batch_id = s.runs[1] AND r.stream = s.stream
+                        WHERE s.stream = l.stream AND s.to_position = l.to_position AND r.missing = r.repaired)
+                    THEN format('SELECT outbox.forget_loss(%L); -- This gives up the events that no verify can judge.',
+                                l.stream)
+                    WHEN EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress @> '{"succeeds": true}')
+                    THEN 'The log lacks the events of earlier sidecars. Stop all sidecars, call outbox.source_resend() '
+                         'on the source as its owner, start an empty sidecar, and call outbox.verify() on that sidecar.'
+                         ' Consumers get old events again, after newer ones, and can take them for the newest. '
+                         'So rebuild your read models afterwards.'
+                    ELSE l.remedy || ' -- Consumers get the repaired events after newer ones. First prepare the '
+                         'readers, see docs/recovery.md. With several servers or sidecars, repair on one at a time.' END
+        FROM outbox.stream_losses l;
+    -- A relay that is connected reports the missing stream by itself.
+    IF EXISTS (SELECT FROM outbox.stream_mark m WHERE m.absent) THEN
+        RETURN QUERY
+            SELECT 'stream_trouble',
+                   format('stream %s did not exist when a relay last looked, so retention keeps its events', m.stream),
+                   format('Restore or create stream %s, and let a relay connect to it.', m.stream)
+            FROM outbox.stream_mark m
+            WHERE m.absent AND m.stream NOT IN (SELECT f.stream FROM outbox.former_marks f)
+              AND NOT EXISTS (SELECT FROM outbox.relay_streams() r
+                              WHERE r.stream = m.stream AND r.state NOT IN ('not connected', 'starting'));
+    END IF;
+END $$;
 CALL outbox.declare_reason('stream_lost_events', 'critical', found_by => 'outbox.stream_loss_findings',
     section => 'Stream lost events', meaning => 'a stream was recreated, has reverted, or is gone and out of use',
     remedy => 'SELECT * FROM outbox.verify(repair => true); -- First prepare the readers, see docs/recovery.md. '
@@ -814,6 +1449,18 @@ SELECT 'owner', 'ALL', unnest('{verify_finding, verify_begin, verify_in_worker, 
 
 -- ---- sql/install/capture/locks.sql
 
+COMMENT ON FUNCTION outbox.lock_table_tree(regclass, integer) IS
+'part of outbox.lock_table(): takes the locks';
+CREATE OR REPLACE FUNCTION outbox.lock_table(target regclass, mode text) RETURNS void
+LANGUAGE plpgsql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    number integer := array_position('{SHARE ROW EXCLUSIVE, EXCLUSIVE, ACCESS EXCLUSIVE}'::text[], mode) + 5;
+BEGIN
+    IF number IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a lock mode that keeps writers out', mode);
+    END IF;
+    PERFORM outbox.lock_table_tree(target, number);
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('public', 'EXECUTE', 'count_giving_way', '1.4.0');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -833,7 +1480,104 @@ COMMENT ON COLUMN outbox.rules.target IS 'the captured or guarded table';
 COMMENT ON COLUMN outbox.rules.name IS 'its name';
 COMMENT ON COLUMN outbox.rules.definition IS 'what outbox.capture() or outbox.guard() was told';
 COMMENT ON COLUMN outbox.rules.carrier IS 'the trigger that has the definition; null if it is still in a table';
+CREATE OR REPLACE FUNCTION outbox.rule_carry(target regclass)
+RETURNS void LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    waiting record;
+BEGIN
+    IF NOT EXISTS (SELECT FROM outbox.rules r WHERE r.target = $1 AND r.carrier IS NULL) THEN
+        RETURN;
+    END IF;
+    -- A writer of a partition could otherwise look in the trigger before the move, and in the table after it.
+    PERFORM outbox.lock_table(target, 'SHARE ROW EXCLUSIVE');
+    FOR waiting IN
+        SELECT r.kind, r.id, r.definition, min(t.oid) AS trigger
+        FROM outbox.rules r JOIN outbox.rule_triggers t USING (kind, id, target)
+        WHERE r.target = $1 AND r.carrier IS NULL AND NOT t.for_each_row GROUP BY r.kind, r.id, r.definition
+    LOOP
+        EXECUTE format('DELETE FROM outbox.%I WHERE id = $1', waiting.kind || '_settings') USING waiting.id;
+        PERFORM outbox.rule_write(waiting.trigger, waiting.id, waiting.definition);
+    END LOOP;
+END $$;
 INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'capture_columns', NULL, '1.3.0');
+CREATE OR REPLACE FUNCTION outbox.rule_save_for(caller oid, kind text, target regclass, name text, settings jsonb)
+RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    rule_id bigint;
+    removed bigint;
+    exposed text;
+    former  jsonb;
+    virtual text := outbox.rule_virtual_column(target, settings);
+BEGIN
+    IF kind NOT IN ('capture', 'guard') OR target IS NULL OR name IS NULL THEN
+        RAISE EXCEPTION 'arguments are missing' USING ERRCODE = 'null_value_not_allowed';
+    END IF;
+    -- Settings for an oid that is still unused would apply to somebody's later table.
+    IF NOT coalesce(pg_has_role(caller, (SELECT c.relowner FROM pg_class c WHERE c.oid = target), 'USAGE'), settings IS NULL) THEN
+        RAISE EXCEPTION 'must be owner of table %', target USING ERRCODE = 'insufficient_privilege';
+    END IF;
+    IF settings IS NOT NULL AND NOT EXISTS (
+        SELECT FROM pg_proc p WHERE p.pronamespace = 'outbox'::regnamespace AND p.proname = kind
+                                AND has_function_privilege(caller, p.oid, 'EXECUTE')) THEN
+        RAISE EXCEPTION 'permission denied for function outbox.%', kind USING ERRCODE = 'insufficient_privilege';
+    END IF;
+    IF virtual IS NOT NULL THEN
+        RAISE feature_not_supported USING MESSAGE = format('a %s cannot use the virtual column "%s"', kind, virtual),
+            DETAIL = 'Triggers do not get the values of virtual generated columns.',
+            HINT = 'Name the columns that it is computed from, or use a stored generated column.';
+    END IF;
+
+    -- Two calls at once would not see each other's triggers.
+    IF EXISTS (SELECT FROM pg_class c WHERE c.oid = target AND c.relkind IN ('r', 'p')) THEN
+        BEGIN
+            PERFORM outbox.lock_table(target, 'SHARE ROW EXCLUSIVE');
+            -- Dropping triggers needs the strongest lock. The error releases the first one.
+            IF EXISTS (SELECT FROM outbox.rules r WHERE r.kind = $2 AND r.target = $3 AND r.name = $4)
+               OR EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3 AND t.for_each_row
+                                                               AND NOT outbox.rule_is_defined($2, t.id, $3)) THEN
+                RAISE SQLSTATE 'OBXUL';
+            END IF;
+        EXCEPTION WHEN SQLSTATE 'OBXUL' THEN
+            PERFORM outbox.lock_table(target, 'ACCESS EXCLUSIVE');
+        END;
+    ELSIF settings IS NOT NULL THEN
+        RAISE wrong_object_type USING MESSAGE = format('%s is not a table', target),
+            HINT = 'Give a table or a partitioned table.';
+    END IF;
+    SELECT string_agg(DISTINCT quote_ident(c), ', ') INTO exposed FROM outbox.rules r, outbox.capture_columns($3, $5) c
+    WHERE $2 = 'capture' AND r.kind = $2 AND r.target = $3 AND r.name = $4
+      AND c NOT IN (SELECT outbox.capture_columns($3, r.definition));
+    IF exposed IS NOT NULL THEN
+        RAISE WARNING 'capture "%" of table % now publishes more columns: %', name, target, exposed
+            USING HINT = 'A call replaces all arguments. To hide columns, repeat it with except_columns or projection.';
+    END IF;
+    -- The former names of excluded columns stay excluded, because a call cannot give names that the table lacks.
+    SELECT jsonb_agg(f.name) INTO former
+    FROM outbox.rules r, jsonb_array_elements_text(r.definition -> 'former_names') f (name)
+    WHERE r.kind = $2 AND r.target = $3 AND r.name = $4
+      AND NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = $3 AND a.attname = f.name);
+    -- Triggers fire in the order of their ids, and after a dump without data the sequence starts again.
+    SELECT coalesce(max(t.id), 0) INTO rule_id FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3;
+    removed := outbox.rule_remove(kind, target, name);
+    IF settings IS NULL THEN
+        RETURN removed;
+    END IF;
+    LOOP
+        rule_id := greatest(rule_id + 1, outbox.unused_id(kind || '_settings'));
+        EXIT WHEN NOT EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.id = rule_id);
+    END LOOP;
+
+    -- It goes by way of the table, as a restored definition does, until its TRUNCATE trigger exists.
+    EXECUTE format('INSERT INTO outbox.%I OVERRIDING SYSTEM VALUE SELECT (jsonb_populate_record(NULL::outbox.%1$I, $1)).*', kind || '_settings')
+        USING settings || jsonb_build_object('id', rule_id, 'target', target::oid, 'name', name);
+    PERFORM outbox.rule_complete();
+    PERFORM outbox.rule_carry(target);
+    PERFORM outbox.rule_write(r.carrier, r.id, r.definition || jsonb_build_object(
+                'except_columns', (r.definition -> 'except_columns') || former, 'former_names', former))
+    FROM outbox.rules r
+    WHERE r.kind = $2 AND r.target = $3 AND r.id = rule_id AND r.definition ? 'except_columns' AND former IS NOT NULL;
+    RETURN rule_id;
+END $$;
 CALL outbox.fix_settings('outbox.rule_check');
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
     unnest('{rule_save, rule_check, rule_primary_key, rule_trigger_prefix}'::name[]);
@@ -981,6 +1725,151 @@ SELECT 'producer', 'EXECUTE',
 
 -- ---- sql/install/capture/health.sql
 
+CREATE OR REPLACE FUNCTION outbox.lint_rules(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    again CONSTANT text := 'Call outbox.%1$s() again, keeping the arguments that outbox.%1$ss shows.';
+    -- Only the row triggers have the condition, so outbox.captures cannot show it once they are gone.
+    lost_condition CONSTANT text := ' A DROP with CASCADE also removes the condition from outbox.captures.'
+                                    ' If the capture had one, give one again, or every change is published.';
+    refill CONSTANT text := ' Then send the rows with CALL outbox.backfill(%L, %L); it does not recover deletes.';
+BEGIN
+    -- outbox.health() calls it often: planning takes ten times as long as running it
+    RETURN QUERY
+    WITH captures AS (
+        -- Printing a condition would wait for a lock on the captured table.
+        SELECT c.id, c.captured, c.name, c.aggregate_id, c.changed, c.columns, c.except_columns, c.subject_column,
+               c.version_column, c.header_columns, c.projection, c.replicated, c.state
+        FROM outbox.captures c),
+    guards AS (SELECT * FROM outbox.guards),
+    rules AS (
+        SELECT 'capture' AS kind, c.id, c.captured AS target, c.name, c.aggregate_id AS key_columns,
+               c.aggregate_id || c.changed || c.columns || c.except_columns || c.subject_column || c.version_column
+                   || ARRAY(SELECT h.value FROM jsonb_each_text(c.header_columns) h) AS columns, c.state, c.replicated,
+               concat(format(again, 'capture'), CASE c.state WHEN 'triggers missing' THEN lost_condition END) AS renewal
+        FROM captures c
+        UNION ALL
+        SELECT 'guard', g.id, g.guarded, 'main', g.aggregate_id, g.aggregate_id, g.state, false, format(again, 'guard')
+        FROM guards g),
+    enabling AS (
+        SELECT t.relid, format('As role %s, run ALTER TABLE %s %s;', c.relowner::regrole, t.relid, string_agg(
+                   format('ENABLE %sTRIGGER %I', CASE WHEN r.replicated THEN 'ALWAYS ' END, g.tgname),
+                   ', ' ORDER BY g.tgname)) AS remedy
+        FROM rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid) JOIN pg_class c ON c.oid = t.relid
+             JOIN pg_trigger g ON g.tgrelid = t.relid AND g.tgenabled = 'D'
+        WHERE starts_with(g.tgname, outbox.rule_trigger_prefix(r.kind, r.id)) GROUP BY t.relid, c.relowner),
+    attributes AS (SELECT a.attrelid, a.attname::text AS name, a.attnum, a.attnotnull FROM pg_attribute a WHERE a.attnum > 0 AND NOT a.attisdropped)
+    SELECT r.target::text, 'triggers of ' || r.kind || ' "' || r.name || '": ' || r.state,
+           CASE WHEN r.kind = 'capture' THEN 'Changes make no events.' ELSE 'Changes without an event are not noticed.' END,
+           coalesce((SELECT e.remedy FROM enabling e WHERE e.relid = r.target AND r.state = 'disabled'), r.renewal)
+               || CASE WHEN r.kind = 'capture' THEN format(refill, r.target, r.name) ELSE '' END, 'error'
+    FROM rules r WHERE r.state NOT IN ('enabled', 'enabled always')
+    UNION ALL
+    SELECT c.captured::text, 'triggers of capture "' || c.name || '" do not fire for replicated rows',
+           'Those rows make no events. ENABLE TRIGGER ALL causes this, as in pg_restore --disable-triggers.',
+           format(again, 'capture') || format(refill, c.captured, c.name), 'error'
+    FROM captures c WHERE c.replicated AND c.state = 'enabled'
+    UNION ALL
+    SELECT DISTINCT o.target::text, 'triggers of ' || o.kind || ' without a valid definition',
+           'Writes fail. The definition is an argument of the TRUNCATE trigger, which is missing or lacks it.',
+           'Repeat the original call of outbox.' || o.kind || '(), or call outbox.un' || o.kind || '().', 'error'
+    FROM (SELECT t.kind, t.id, t.target FROM outbox.rule_triggers t WHERE t.for_each_row
+          EXCEPT SELECT r.kind, r.id, r.target FROM rules r) o
+    WHERE (SELECT NOT outbox.rule_is_defined(o.kind, o.id, o.target))
+    UNION ALL
+    SELECT DISTINCT r.target::text, 'definition of ' || r.kind || ' "' || r.name || '" is not in its triggers',
+           'It works, but a dump without data, or a copy of the triggers, would not.',
+           format('As a superuser: SELECT outbox.rule_carry(%L);', r.target), 'warning'
+    FROM outbox.rules r WHERE r.carrier IS NULL
+    UNION ALL
+    SELECT r.target::text, r.kind || ' "' || r.name || '" is there ' || count(*) || ' times',
+           'Each set of triggers acts on every change.', format(again, r.kind), 'warning'
+    FROM rules r GROUP BY r.target, r.kind, r.name HAVING count(*) > 1
+    UNION ALL
+    SELECT c.captured::text, format('has capture "%s", and is also captured as a partition of %s', c.name, p.captured),
+           'Each change makes the events of both captures.',
+           format('Unless you want both: SELECT outbox.uncapture(%L, %L);', c.captured, c.name), 'warning'
+    FROM (SELECT DISTINCT captured FROM captures) p CROSS JOIN LATERAL outbox.rule_tables(p.captured) t (relid)
+         JOIN captures c ON c.captured = t.relid AND c.captured <> p.captured
+    UNION ALL
+    SELECT t.relid::text,
+           'triggers of ' || r.kind || ' "' || r.name || '" of ' || r.target || ' are missing in this partition',
+           'A TRUNCATE of the partition goes unnoticed.', r.renewal, 'error'
+    FROM rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid) JOIN pg_class c ON c.oid = t.relid
+    WHERE t.relid <> r.target AND c.relkind IN ('r', 'p')
+      AND NOT EXISTS (SELECT FROM outbox.rule_triggers g WHERE g.target = t.relid AND g.kind = r.kind AND g.id = r.id)
+    UNION ALL
+    SELECT r.target::text, 'no column "' || c.name || '" any more, which ' || r.kind || ' "' || r.name || '" names',
+           CASE WHEN c.name = ANY (r.key_columns) THEN 'The aggregate id lacks a part: it is written as %missing.'
+                ELSE 'Events lack what came from it, and carry the header "outbox-drift" if it is more than the payload.' END,
+           r.renewal || ' Replace or omit that column.',
+           CASE WHEN c.name = ANY (r.key_columns) THEN 'error' ELSE 'warning' END
+    FROM rules r CROSS JOIN LATERAL (SELECT DISTINCT u.name FROM unnest(r.columns) u (name)) c
+    WHERE c.name IS NOT NULL AND NOT EXISTS (SELECT FROM attributes a WHERE a.attrelid = r.target AND a.name = c.name)
+    UNION ALL
+    SELECT r.target::text, format('no value in the virtual column "%s", which %s "%s" names', v, r.kind, r.name),
+           'Triggers see it as null.', format(again, r.kind) || ' Replace or omit that column.', 'error'
+    FROM outbox.rules r, outbox.rule_virtual_column(r.target, r.definition) v WHERE v IS NOT NULL
+    UNION ALL
+    SELECT r.target::text, 'key of ' || r.kind || ' "' || r.name || '" may be null: "' || a.name || '"',
+           'Rows without a key share the aggregate %null.', 'ALTER TABLE ' || r.target || ' ALTER ' || quote_ident(a.name) || ' SET NOT NULL.', 'warning'
+    FROM rules r JOIN attributes a ON a.attrelid = r.target AND a.name = ANY (r.key_columns) AND NOT a.attnotnull
+    UNION ALL
+    SELECT r.target::text, r.kind || ' "' || r.name || '" of a table without a primary key or unique index',
+           'Nothing tells one row from another: consumers cannot either, and two rows may share an aggregate.',
+           'Add a primary key.', 'warning'
+    FROM rules r WHERE NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = r.target AND i.indisunique AND i.indpred IS NULL)
+    UNION ALL
+    SELECT r.target::text, r.kind || ' "' || r.name || '" has a part of the primary key only, or none',
+           'Several rows are one aggregate. Right for the parts of a whole, wrong if the primary key has changed since.',
+           'If it is wrong, change aggregate_id. ' || r.renewal, 'info'
+    FROM rules r WHERE NOT r.key_columns @> outbox.rule_primary_key(r.target)
+    UNION ALL
+    SELECT r.target::text, 'child table ' || i.inhrelid::regclass || ' is not part of ' || r.kind || ' "' || r.name || '"',
+           'Row triggers are not inherited, so changes of its rows go unnoticed, even those made through the parent.',
+           format('Call outbox.%1$s() for the child, too, with the arguments in outbox.%1$ss.', r.kind), 'warning'
+    FROM rules r JOIN pg_inherits i ON i.inhparent = r.target JOIN pg_class p ON p.oid = r.target AND p.relkind = 'r'
+    WHERE NOT EXISTS (SELECT FROM rules o WHERE o.kind = r.kind AND o.target = i.inhrelid)
+      -- TimescaleDB copies the row triggers to each chunk.
+      AND NOT EXISTS (SELECT FROM outbox.rule_triggers g
+                      WHERE g.target::oid = i.inhrelid AND g.kind = r.kind AND g.id = r.id AND g.for_each_row)
+    UNION ALL
+    SELECT s.captured::text, 'projection ' || s.projection || ' of capture "' || s.name || '" is missing',
+           'Events have the payload null, and the header "outbox-drift".',
+           'Create it, or call outbox.capture() with another one and the other arguments in outbox.captures.'
+               || format(refill, s.captured, s.name), 'error'
+    FROM captures s JOIN pg_class c ON c.oid = s.captured
+    WHERE s.projection IS NOT NULL
+      AND NOT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
+                      WHERE format('%I.%I', n.nspname, p.proname) = s.projection
+                        -- An oidvector counts from 0 and an array from 1. The slice makes them comparable.
+                        AND (p.proargtypes::oid[])[:] = ARRAY['text'::regtype::oid, c.reltype, c.reltype])
+    UNION ALL
+    SELECT c.captured::text, format('column "%s" of capture "%s" is published by a cast to json', a.attname, c.name),
+           'The cast may lose data, as that of PostGIS drops M coordinates. A value that it refuses arrives as text.',
+           'If consumers need the exact value, publish it as text, with a generated column or a projection.', 'info'
+    FROM captures c JOIN pg_attribute a ON a.attrelid = c.captured AND a.atttypid >= 16384
+    WHERE c.projection IS NULL AND (a.attname = ANY (c.columns)) IS NOT FALSE
+      AND (a.attname = ANY (c.except_columns)) IS NOT TRUE
+      AND EXISTS (SELECT FROM outbox.json_casts(a.atttypid))
+    UNION ALL
+    SELECT s.guarded::text, 'exempt role "' || e.role || '" does not exist', 'The exemption is for nobody.',
+           format(again, 'guard') || ' Replace or omit that role.', 'info'
+    FROM guards s CROSS JOIN LATERAL unnest(s.exempt_roles) e (role) WHERE to_regrole(quote_ident(e.role)) IS NULL
+    UNION ALL
+    -- of a partition only: of the table itself outbox.captures tells
+    SELECT DISTINCT t.relid::text, 'triggers of ' || s.captured || ' are disabled in this partition', 'Its changes make no events.',
+           coalesce((SELECT e.remedy FROM enabling e WHERE e.relid = t.relid), format(again, 'capture'))
+               || format(refill, s.captured, s.name), 'error'
+    FROM captures s CROSS JOIN LATERAL outbox.rule_tables(s.captured) t (relid)
+    WHERE t.relid <> s.captured
+      AND EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = t.relid AND g.tgenabled = 'D' AND starts_with(g.tgname, 'outbox_'));
+    RETURN QUERY
+    SELECT DISTINCT g.tgrelid::regclass::text, 'condition of a capture runs with the rights of the writer',
+           'The table''s owner can gain the rights of every role that writes the table.', 'As a superuser: SELECT outbox.confine_conditions();', 'error'
+    FROM unnest(outbox.unconfined_conditions()) u (oid) JOIN pg_trigger g ON g.oid = u.oid AND g.tgparentid = 0;
+END $$;
 CALL outbox.declare_reason('capture_broken', 'critical', found_by => 'outbox.rule_findings',
     section => 'Captured table changed', meaning => 'a capture creates no events, or wrong ones',
     remedy => 'See outbox.lint().');
@@ -1022,12 +1911,9 @@ SELECT 'owner', 'ALL', unnest('{capture_reads, capture_leave_name, capture_renam
 -- ---- sql/update/conditions.sql
 
 -- Conditions of 1.0.0 run as the table's owner from now on. Earlier updates skip this step under a later library.
--- Under an older library, outbox.lint() reports them instead.
 DO $$
 BEGIN
-    IF outbox.library_fits() THEN
-        PERFORM outbox.confine_conditions();
-    END IF;
+    PERFORM outbox.confine_conditions();
 EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
     RAISE WARNING 'a captured table is in use, so the conditions of captures stay as they are'
         USING HINT = 'After the update, run SELECT outbox.confine_conditions().';
@@ -1042,7 +1928,7 @@ DECLARE
     target pg_catalog.regclass;
 BEGIN
     FOR target IN SELECT DISTINCT r.target FROM outbox.rules r JOIN pg_catalog.pg_class c ON c.oid = r.target
-                  WHERE outbox.library_fits() AND r.carrier IS NULL AND c.relkind IN ('r', 'p') LOOP
+                  WHERE r.carrier IS NULL AND c.relkind IN ('r', 'p') LOOP
         BEGIN
             EXECUTE pg_catalog.format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE NOWAIT', target);
             PERFORM outbox.rule_carry(target);
@@ -1123,6 +2009,48 @@ SELECT 'owner', 'ALL',
 
 -- ---- sql/install/consume/views.sql
 
+CREATE OR REPLACE FUNCTION outbox.subscription_progress(
+    OUT id integer, OUT pid integer, OUT state text, OUT since timestamptz, OUT server text, OUT applied bigint,
+    OUT duplicates bigint, OUT failures bigint, OUT parked bigint, OUT held bigint, OUT pending bigint,
+    OUT last_error text, OUT lag interval, OUT rate double precision)
+RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE ROWS 32 AS 'MODULE_PATHNAME', 'outbox_subscription_progress';
+CREATE OR REPLACE VIEW outbox.subscriptions WITH (security_barrier) AS
+SELECT s.stream, s.durable, nullif(s.subject, '') AS subject, s.handler, s.run_as, s.ordered, s.max_attempts, s.ack_wait, s.batch_size,
+       CASE WHEN s.paused THEN 'paused' ELSE coalesce(w.state, 'not running') END AS state, w.since, w.pid, w.server,
+       p.stream_sequence AS position, w.pending, w.held, w.applied, w.duplicates, w.failures, w.parked,
+       coalesce(w.last_error, (
+           SELECT outbox.shown_failure(f.last_error, f.error_code, s.run_as, s.handler, f.stream_sequence)
+           FROM (SELECT m.last_error, m.error_code, m.stream_sequence, m.failed_at
+                 FROM outbox.subscription_failure m WHERE m.subscription = s.id
+                 UNION ALL
+                 SELECT m.last_error, m.error_code, (m.message).stream_sequence, m.parked_at
+                 FROM outbox.parked_message m
+                 WHERE m.subscription = s.id AND m.due_at > '-infinity' AND m.waits
+                 UNION ALL
+                 (SELECT m.last_error, NULL, m.stream_sequence, m.failed_at
+                  FROM outbox.queued_failing m WHERE m.subscription = s.id ORDER BY m.failed_at DESC LIMIT 1)) f
+           ORDER BY f.failed_at DESC LIMIT 1
+       ) COLLATE "default") AS last_error,
+       coalesce(l.missed, 0) AS missed, coalesce(l.doubts, 0) AS doubts, s.route,
+       s.poison_policy, coalesce(s.inbox, coalesce(s.route, s.stream) || '/' || s.durable) AS inbox, s.skip_markers,
+       -- Until a worker has begun after a rewind, a zero is the former worker's.
+       greatest(CASE WHEN p.rewound IS NULL OR g.lag > '0' THEN g.lag END,
+                (SELECT clock_timestamp() - greatest(least(m.taken_at, clock_timestamp()), to_timestamp(0))
+                 FROM outbox.parked_message m WHERE m.subscription = s.id AND m.waits
+                 ORDER BY m.taken_at LIMIT 1),
+                (SELECT clock_timestamp() - greatest(least(m.taken_at, clock_timestamp()), to_timestamp(0))
+                 FROM outbox.queued_ahead m WHERE m.subscription = s.id ORDER BY m.taken_at LIMIT 1)) AS lag,
+       coalesce(w.pending + w.held, 0)
+           + (SELECT count(*) FROM outbox.parked_message m WHERE m.subscription = s.id AND m.waits)
+           + coalesce(u.count, 0) AS waiting,
+       g.rate
+FROM outbox.subscription s
+LEFT JOIN outbox.subscription_progress() g ON g.id = s.id
+LEFT JOIN outbox.queued_counts u ON u.subscription = s.id
+LEFT JOIN outbox.subscription_loss l ON l.subscription = s.id
+LEFT JOIN outbox.subscription_states() w ON w.id = s.id
+LEFT JOIN outbox.subscription_position p ON p.subscription = s.id
+WHERE (SELECT outbox.may_read_all('subscriptions')) OR outbox.has_privileges_of(s.run_as) OFFSET 0;
 COMMENT ON COLUMN outbox.subscriptions.stream IS 'the JetStream stream';
 COMMENT ON COLUMN outbox.subscriptions.durable IS 'name of the durable consumer';
 COMMENT ON COLUMN outbox.subscriptions.subject IS 'the subject filter; null for all subjects';
@@ -1178,7 +2106,7 @@ COMMENT ON COLUMN outbox.parked_messages.parked_at IS 'when the message was park
 COMMENT ON COLUMN outbox.parked_messages.retry IS 'whether outbox.retry_parked() has asked for another attempt';
 CALL outbox.copy_comments('outbox.parked_messages', 'outbox.own_parked_messages');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'public', 'EXECUTE', unnest('{subscription_progress, known_progress, library_fits}'::name[]), '1.2.0';
+VALUES ('public', 'EXECUTE', 'subscription_progress', '1.2.0');
 INSERT INTO outbox.privileges VALUES ('consumer', 'SELECT', 'own_parked_messages'), ('reader', 'SELECT', 'parked_messages');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'subscriptions'), ('monitor', 'EXECUTE', 'subscription_states');
 INSERT INTO outbox.privileges VALUES
@@ -1309,6 +2237,28 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'blocked_subscription_find
 
 -- ---- sql/install/consume/stream_consumers.sql
 
+CREATE OR REPLACE FUNCTION outbox.stream_consumers(stream text)
+RETURNS TABLE (durable text, filter text, backlog bigint, unacknowledged bigint, redelivered bigint,
+               last_activity timestamptz, ack_floor bigint, error text)
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER ROWS 10 SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    -- The name becomes a token of a subject of JetStream's API.
+    IF stream IS NULL OR octet_length(convert_to(stream, 'UTF8')) NOT BETWEEN 1 AND 255
+        OR stream COLLATE "C" ~ '[[:cntrl:] .*>]' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('%L is not the name of a stream', stream),
+            DETAIL = 'A name has 1 to 255 bytes, and no spaces, dots or wildcards.',
+            HINT = 'outbox.stream_status lists the streams of this database.';
+    END IF;
+    -- NATS gives the names in pages, which overlap if a consumer is created between two of them.
+    RETURN QUERY
+        SELECT DISTINCT ON (c.durable COLLATE "C") c.durable, known.*, nullif(c.error, '')
+        FROM outbox.ask_for_consumers(stream) c
+        LEFT JOIN LATERAL (
+            SELECT coalesce(nullif(btrim(c.filters), ''), '>'), c.undelivered, c.unacknowledged, c.redelivered,
+                   to_timestamp(nullif(c.active_us, 0) / 1e6), c.ack_floor
+        ) known ON c.error = ''
+        ORDER BY c.durable COLLATE "C";
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('monitor', 'EXECUTE', 'stream_consumers', '1.4.0'), ('owner', 'ALL', 'ask_for_consumers', '1.4.0');
 
@@ -1395,6 +2345,14 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'failing_messages',
 -- ---- sql/install/queue/extension.sql
 
 CALL outbox.fix_settings('outbox.subscribe_queue_for');
+CREATE OR REPLACE FUNCTION outbox.check_queue_place() RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (SELECT FROM outbox.bridge_source) THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'a sidecar has no queues of its own',
+            HINT = 'Call outbox.subscribe_queue() on the source. The sidecar then fills that queue.';
+    END IF;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe_queue, receive, take, give_back, put_message, erase_received}'::name[]), '1.6.0';
@@ -1489,6 +2447,14 @@ SELECT 'owner', 'ALL', unnest('{lease_state, require_lease, note_route_of_spare,
 
 -- ---- sql/install/bridge/denial.sql
 
+CREATE OR REPLACE FUNCTION outbox.denial_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'sidecar_denied',
+               'NATS has denied every message for 30 seconds, so this sidecar has offered its lease', NULL::text
+        FROM outbox.bridge_source WHERE outbox.bridge_is_denied();
+END $$;
 CALL outbox.declare_reason('sidecar_denied', 'critical', found_by => 'outbox.denial_findings',
     section => 'Sidecar denied', meaning => 'NATS does not permit this sidecar to publish',
     remedy => 'Permit the NATS user to publish to the subjects of the events, or restart the sidecar with another '
@@ -1585,6 +2551,27 @@ SELECT 'owner', 'ALL',
 
 -- ---- sql/install/log/reset.sql
 
+CREATE OR REPLACE FUNCTION outbox.reset() RETURNS void LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    used bigint;
+    emptied text;
+BEGIN
+    used := outbox.reset_begin();
+    used := greatest(used, pg_sequence_last_value('outbox.position'), (SELECT max(l.position) FROM outbox.log l), (SELECT max(w.position) FROM outbox.watermark w));
+    -- TRUNCATE writes new files, which takes its time, so tables that have never had a row are left out.
+    SELECT string_agg(format('ONLY %s', c.oid::regclass), ', ' ORDER BY c.oid) INTO emptied FROM pg_class c
+    WHERE c.relnamespace = 'outbox'::regnamespace AND c.relkind = 'r'
+      AND CASE WHEN c.relname ~ '^(log|ledger)_[0-7]$' OR c.relname = ANY ('{delivery, request, pauses, watermark, archive_troubles, replay_job, resets,
+                   verify_runs, verify_finding, stream_mark, stream_loss, backfill_job, discarded_message, erasures,
+                   bridge_gap, stream_first_look, queued_message, queue_room,
+                   inbox, inbox_version, parked_message, subscription_failure, subscription_loss}') THEN pg_relation_size(c.oid) > 0 END;
+    IF emptied IS NOT NULL THEN
+        EXECUTE 'TRUNCATE ' || emptied;
+    END IF;
+    INSERT INTO outbox.watermark (position) SELECT used WHERE used > 0;
+    INSERT INTO outbox.resets DEFAULT VALUES;
+    PERFORM outbox.tell_armed(), outbox.reset_stats();
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{producer, operator}'::text[]), 'EXECUTE', 'reset', '1.1.0';
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{resets, reset_begin, refuse_emptying, unused_id}'::name[]);
 
@@ -1621,6 +2608,11 @@ END $$;
 
 -- ---- sql/install/monitor/invalid_settings.sql
 
+CREATE OR REPLACE FUNCTION outbox.setting_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY SELECT 'invalid_setting', s.problem, NULL::text FROM outbox.invalid_settings() s(problem);
+END $$;
 CALL outbox.declare_reason('invalid_setting', 'critical', found_by => 'outbox.setting_findings',
     section => 'Invalid setting', meaning => 'an outbox.* setting is invalid, so some work waits',
     remedy => 'Correct or remove the line, and reload the configuration. The server log says what is wrong with the '
@@ -1629,12 +2621,37 @@ INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{invalid_settings, 
 
 -- ---- sql/install/monitor/workers.sql
 
+CREATE OR REPLACE FUNCTION outbox.lock_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT CASE w.kind WHEN 'a relay' THEN 'relay_waits_for_lock' ELSE 'worker_waits_for_lock' END,
+               format('%s has been waiting since %s for a lock%s%s', w.kind, w.since, ' on ' || w.relation, (
+                   SELECT string_agg(DISTINCT CASE WHEN l.granted THEN ' held by ' ELSE ' requested by ' END
+                                     || coalesce('process ' || l.pid, 'a prepared transaction'), ',')
+                   FROM pg_locks l LEFT JOIN pg_database d ON d.oid = l.database
+                   WHERE l.granted AND l.transactionid = w.transaction
+                      OR l.locktype = 'relation' AND l.relation = w.relation AND d.datname = current_database()
+                         AND l.mode ~ '^(Share|ShareRowExclusive|Exclusive|AccessExclusive)Lock$')),
+               NULL::text
+        FROM outbox.awaited_locks() w;
+END $$;
 CALL outbox.declare_reason('relay_waits_for_lock', 'critical', found_by => 'outbox.lock_findings',
     section => 'Tables locked', meaning => 'a relay waits for a table lock',
     remedy => 'End the transaction that holds the lock, or have a superuser terminate its process.');
 CALL outbox.declare_reason('worker_waits_for_lock', 'warning', found_by => 'outbox.lock_findings',
     section => 'Tables locked', meaning => 'retention, a replay or a subscription waits for a lock',
     remedy => 'End the transaction that holds the lock, or have a superuser terminate its process.');
+CREATE OR REPLACE FUNCTION outbox.worker_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY SELECT 'launcher_missing', NULL::text, NULL::text WHERE NOT outbox.launcher_runs();
+    RETURN QUERY
+        SELECT 'waits_for_worker', format('%s has waited for a background worker for %s; max_worker_processes is %s',
+                                          w.kind, date_trunc('second', w.waited), current_setting('max_worker_processes')), NULL::text
+        FROM outbox.worker_waits() w
+        WHERE w.kind <> 'a replay' OR EXISTS (SELECT FROM outbox.replay_job j WHERE j.state IN ('queued', 'running'));
+END $$;
 CALL outbox.declare_reason('launcher_missing', 'critical', found_by => 'outbox.worker_findings',
     section => 'Launcher not running', meaning => 'the launcher does not run or hangs, so no worker starts',
     remedy => 'If the launcher does not return within seconds, see the server log.');
@@ -1696,10 +2713,43 @@ SELECT 'owner', 'ALL', unnest('{causes_of, judge_findings}'::name[]), '1.5.0';
 
 -- ---- sql/install/monitor/health.sql
 
+CREATE OR REPLACE FUNCTION outbox.health(OUT verdict text, OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s' SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+    findings jsonb;
+BEGIN
+    -- A transaction otherwise keeps its first view of the other sessions.
+    PERFORM pg_stat_clear_snapshot();
+    IF EXISTS (SELECT FROM outbox.status() s WHERE s.state = 'library not preloaded') THEN
+        findings := '[{"reason": "library_not_preloaded"}]';
+    ELSIF EXISTS (SELECT FROM outbox.version_findings()) THEN
+        -- The other checks call functions that another library may lack.
+        SELECT jsonb_agg(f) INTO findings
+        FROM (SELECT * FROM outbox.version_findings()
+              UNION ALL SELECT 'standby', NULL, NULL WHERE pg_is_in_recovery()) f;
+    ELSIF pg_is_in_recovery() THEN
+        SELECT jsonb_agg(f) INTO findings
+        FROM (SELECT * FROM outbox.setting_findings() UNION ALL SELECT 'standby', NULL, NULL) f;
+    ELSE
+        SELECT jsonb_agg(f) INTO findings FROM outbox.findings() f;
+    END IF;
+    IF findings IS NULL THEN
+        RETURN QUERY SELECT 'ok', NULL::text, NULL::text, NULL::text;
+    ELSE
+        RETURN QUERY SELECT * FROM outbox.judge_findings(findings);
+    END IF;
+EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
+    SELECT jsonb_agg(f) INTO findings
+    FROM (SELECT * FROM outbox.relay_findings()
+          UNION ALL SELECT * FROM outbox.lock_findings()
+          UNION ALL SELECT * FROM outbox.standby_findings()
+          UNION ALL SELECT 'tables_locked', NULL, NULL) f;
+    RETURN QUERY SELECT * FROM outbox.judge_findings(findings);
+END $$;
 CALL outbox.declare_reason('library_not_preloaded', 'critical', found_by => NULL,
     section => 'Library not preloaded', meaning => 'events are kept, but not published',
     remedy => 'Add "outbox" to shared_preload_libraries and restart the server.');
-CALL outbox.declare_reason('wrong_version', 'critical', found_by => 'outbox.version_findings',
+CALL outbox.declare_reason('wrong_version', 'critical', found_by => NULL,
     section => 'Wrong version', meaning => 'the library and the extension have different versions',
     remedy => 'Update standbys first. Restart the server if it has the old library. Set lock_timeout, because new '
               'events wait behind the update. As a superuser, run ALTER EXTENSION outbox UPDATE;');
@@ -1720,6 +2770,55 @@ INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'version_findings', NULL, 
 
 -- ---- sql/install/monitor/report_figures.sql
 
+CREATE OR REPLACE FUNCTION outbox.report_pending(
+    max_rows integer, OUT aggregate_type text, OUT event_type text, OUT subject text, OUT due_at timestamptz, OUT weight double precision)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    behind bigint := coalesce((SELECT max(w.position) FROM outbox.watermark w), 0);
+    last bigint := coalesce((SELECT max(l.position) FROM outbox.log l), 0);
+    reached bigint;
+    stretches int8multirange;
+    step bigint;
+    rest bigint := (SELECT sum(s.backlog) FROM outbox.status() s WHERE s.database = current_database());
+    counted bigint;
+    -- The relays count a dead letter that blocks its aggregate, so it is counted here, too.
+    passed bigint[] := ARRAY(SELECT d.position FROM outbox.delivery d WHERE d.state IN ('r', 'b') AND d.position <= behind
+                             ORDER BY d.position LIMIT max_rows);
+BEGIN
+    -- The log is locked by now.
+    PERFORM outbox.require_complete();
+    -- Below the watermark lie redriven events, and events that it has passed without an acknowledgement.
+    passed := passed || ARRAY(SELECT outbox.passed_positions(behind, max_rows));
+    SELECT max(h.position) INTO reached
+    FROM (SELECT l.position FROM outbox.log l WHERE l.position > behind ORDER BY l.position LIMIT max_rows) h;
+    RETURN QUERY
+        SELECT l.aggregate_type, l.event_type, l.subject, greatest(l.created_at, l.not_before), 1::double precision
+        FROM outbox.log l LEFT JOIN outbox.delivery d ON d.position = l.position
+        WHERE l.position > behind AND l.position <= reached
+          AND (d.state IN ('r', 'b') OR d.state IS NULL AND outbox.settled_at(l.position) IS NULL)
+        UNION ALL
+        SELECT l.aggregate_type, l.event_type, l.subject, greatest(l.created_at, l.not_before), 1
+        FROM outbox.log l WHERE l.position = ANY (passed);
+    GET DIAGNOSTICS counted = ROW_COUNT;
+    IF reached IS NULL OR reached >= last THEN
+        RETURN;
+    END IF;
+    SELECT int8multirange(int8range(reached, last, '(]')) - coalesce(range_agg(int8range(g.after, g.up_to, '(]')), '{}')
+    INTO stretches FROM outbox.position_gaps(reached, last) g;
+    step := ceil((SELECT sum(upper(s) - lower(s)) FROM unnest(stretches) s) / max_rows);
+    rest := CASE WHEN rest > 0 THEN greatest(rest - counted, 0) END;
+    RETURN QUERY
+        SELECT l.aggregate_type, l.event_type, l.subject, greatest(l.created_at, l.not_before),
+               coalesce(rest::double precision / count(*) OVER (), step)
+        -- not at even distances: events may come in a rhythm of their own
+        FROM (SELECT g + (hashint8(g) & 2147483647) % step AS pos
+              FROM unnest(stretches) s, generate_series(lower(s), upper(s) - 1, step) g) p
+        CROSS JOIN LATERAL (SELECT x.position, x.aggregate_type, x.event_type, x.subject, x.created_at, x.not_before
+                            FROM outbox.log x WHERE x.position = p.pos OFFSET 0) l
+        LEFT JOIN outbox.delivery d ON d.position = l.position
+        WHERE d.state IN ('r', 'b') OR d.state IS NULL AND outbox.settled_at(l.position) IS NULL;
+END $$;
 INSERT INTO outbox.privileges SELECT 'monitor', 'EXECUTE', unnest('{report_backlog, report_subjects, report_dead_letters, report_blocked}'::name[]);
 INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{report_pending, report_subject}'::name[]);
 
@@ -1799,6 +2898,8 @@ INSERT INTO outbox.privileges SELECT 'tenant', 'SELECT', unnest('{own_events, lo
 
 -- ---- sql/install/access/retired.sql
 
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'public', 'EXECUTE', unnest('{known_progress, library_fits}'::name[]), '1.2.0';
 DO $$
 DECLARE
     head text;
@@ -1835,6 +2936,8 @@ BEGIN
         'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record',
         'handler_is_usable(role oid, handler text) RETURNS boolean',
         'html_failing_messages() RETURNS text',
+        'known_progress(OUT id integer, OUT lag interval, OUT rate double precision) RETURNS SETOF record',
+        'library_fits() RETURNS boolean',
         'refuse_spare() RETURNS void',
         'removed_before_loss(stream text) RETURNS text',
         'store_queued(queue integer, subscription integer, m outbox.message, age interval) RETURNS boolean']

@@ -1,5 +1,5 @@
--- The library has locked what this script alters by now, but one before 1.3.0 has only locked out the writers.
--- If the update needs a lock of theirs, it must fail before PostgreSQL makes one of them the victim of a deadlock.
+-- The library has locked the extension's own relations by now, and writers may be waiting for them. If the update needs
+-- a table of theirs, it must give up before PostgreSQL makes one of them the victim of a deadlock.
 DO $$
 BEGIN
     PERFORM pg_catalog.set_config(pg_catalog.concat('outbox_update.', name), pg_catalog.current_setting(name), true)

@@ -16,16 +16,16 @@ typedef struct OutboxCatalog
 {
 	Oid			sequence;
 	Oid			id_key;			/* the table with the keys of event_ids */
-	Oid			resets;			/* invalid with the tables of 1.0.0 */
-	uint64		generation;		/* another one whenever anything of this, or a key, may have changed */
+	Oid			resets;
+	uint64		generation;		/* another one whenever anything of this, a key or the version may have changed */
 	Oid			log[OUTBOX_CHILDREN];
 	Oid			log_position[OUTBOX_CHILDREN];	/* unique index on (position) */
-	Oid			log_event[OUTBOX_CHILDREN]; /* unique index on (event_id); in the tables of 1.0.0, only of given ids */
+	Oid			log_event[OUTBOX_CHILDREN]; /* unique index on (event_id) */
 	Oid			log_aggregate[OUTBOX_CHILDREN]; /* index on (agg_key, position) */
 	Oid			ledger[OUTBOX_CHILDREN];
 	Oid			ledger_bucket[OUTBOX_CHILDREN]; /* index on (bucket) */
 	Oid			ring;
-	Oid			identity;		/* InvalidOid: SQL objects of another version */
+	Oid			identity;
 	Oid			delivery;
 	Oid			delivery_position; /* unique index on (position) */
 	Oid			delivery_aggregate; /* index on (agg_hash, position), without rows in state d */

@@ -106,8 +106,8 @@ next_slot(OutboxWriter *writer)
 }
 
 /*
- * The table is of another version than this library. What a later one has more
- * stays NULL; what an earlier one lacks must be.
+ * The row has another number of columns than the table, as the one that marks a copy has.
+ * What the table has more stays NULL; what it lacks must be.
  */
 static int
 fit_columns(OutboxWriter *writer, TupleTableSlot *slot, const bool *nulls, int count)

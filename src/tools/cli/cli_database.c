@@ -163,7 +163,7 @@ cli_database_routes(CliDatabase *database, OutboxRouteList *routes, char error[O
 static const char exact_query[] =
 	READ_QUERY("kind", "bytes", " JOIN (SELECT * FROM outbox.sent_payloads WHERE position BETWEEN $1 AND $2) p USING (position)");
 
-/* This is for an earlier release, and for a role that may read only outbox.events. */
+/* This is for a role that may read only outbox.events. */
 static const char jsonb_query[] = READ_QUERY("CASE WHEN payload IS NOT NULL THEN 'j' WHEN payload_text IS NOT NULL THEN 't' ELSE 'x' END",
 											 "convert_to(payload::text, 'UTF8'), payload_bytes", "");
 
@@ -246,7 +246,7 @@ check_start(DatabaseSource *source, int64_t first)
 	PGresult   *result;
 	bool		good;
 
-	if (cli_database_value(source->database, "SELECT 1 WHERE has_function_privilege(to_regproc('outbox.removed_between'), 'EXECUTE')") == NULL)
+	if (cli_database_value(source->database, "SELECT 1 WHERE has_function_privilege('outbox.removed_between'::regproc, 'EXECUTE')") == NULL)
 	{
 		fprintf(stderr, "outbox-replay: warning: without outbox.removed_between() it is unknown whether retention has removed wanted events\n");
 		return true;
@@ -260,14 +260,14 @@ check_start(DatabaseSource *source, int64_t first)
 	return good;
 }
 
-/* Fails if the database is a sidecar, and other sidecars have worked in the range. Earlier releases cannot tell. */
+/* Fails if the database is a sidecar, and other sidecars have worked in the range. */
 static bool
 check_takeovers(DatabaseSource *source, int64_t first)
 {
 	char		query[512];
 	PGresult   *result;
 
-	if (cli_database_value(source->database, "SELECT 1 WHERE has_function_privilege(to_regproc('outbox.check_takeovers'), 'EXECUTE')") == NULL)
+	if (cli_database_value(source->database, "SELECT 1 WHERE has_function_privilege('outbox.check_takeovers'::regproc, 'EXECUTE')") == NULL)
 		return true;
 	snprintf(query, sizeof(query), "SELECT outbox.check_takeovers($1, $2, %s, %s, %s)", FROM_TIME, TO_TIME,
 			 outbox_replay_has_start(source->filter, source->behind) ? "true" : "false");
@@ -285,9 +285,9 @@ count_blocks(DatabaseSource *source)
 	int64_t		first = source->behind < filter->from_position ? filter->from_position : source->behind + (source->behind < INT64_MAX);
 
 	source->database->blocks = run_filtered(source, blocks_query, 7, first, filter->to_position);
-	source->database->has_payloads = cli_database_value(source->database, "SELECT 1 WHERE has_table_privilege(to_regclass('outbox.sent_payloads'), 'SELECT')") != NULL;
+	source->database->has_payloads = cli_database_value(source->database, "SELECT 1 WHERE has_table_privilege('outbox.sent_payloads', 'SELECT')") != NULL;
 	if (PQntuples(source->database->blocks) > 0 && !source->database->has_payloads)
-		fprintf(stderr, "outbox-replay: warning: the keys of captured rows may change their order. Update the extension, and use a role with outbox.grant_reader()\n");
+		fprintf(stderr, "outbox-replay: warning: the keys of captured rows may change their order. Use a role with outbox.grant_reader()\n");
 	return source->database->blocks != NULL && (!outbox_replay_has_start(filter, source->behind) || check_start(source, first)) &&
 		check_takeovers(source, first);
 }

@@ -87,7 +87,7 @@ ask_database(CliOptions *options)
 	options->subject_template = first_of(options->subject_template, cli_database_value(cli_database, "SHOW outbox.subject_template"));
 	options->envelope = first_of(options->envelope, cli_database_value(cli_database, "SHOW outbox.envelope"));
 	options->source = first_of(options->source, cli_database_value(cli_database, "SHOW outbox.cloudevents_source"));
-	/* A sidecar may have it from its source. Earlier versions cannot tell that. */
+	/* A sidecar may have it from its source. */
 	options->source = first_of(options->source, cli_database_value(cli_database, "SELECT outbox.event_source()"));
 	if (options->from_database != NULL)
 		options->database = cli_database_value(cli_database, "SELECT current_database()");

@@ -23,7 +23,7 @@ const char top_setup_query[] =
 	"     AND has_function_privilege(p.oid, 'EXECUTE')";
 
 #define CLOCK "SELECT current_database(), to_char(clock_timestamp(), 'HH24:MI:SS'), extract(epoch FROM clock_timestamp())"
-#define COUNTED_UNHANDLED "(SELECT sum((to_jsonb(u) ->> 'waiting')::bigint) FROM outbox.subscriptions u)"
+#define COUNTED_UNHANDLED "(SELECT sum(waiting) FROM outbox.subscriptions)"
 #define UNHANDLED \
 	"coalesce(" TOP_MANY_QUEUED " + (SELECT coalesce(sum(pending + held), 0) FROM outbox.subscriptions)," \
 	" " COUNTED_UNHANDLED ")"
@@ -33,7 +33,7 @@ const char top_setup_query[] =
 	"SELECT sum(backlog), extract(epoch FROM max(oldest_pending_age)), sum(in_flight)," \
 	" count(*) FILTER (WHERE pid IS NOT NULL OR state = 'idle'), count(*) FILTER (WHERE state IN ('active', 'idle'))," \
 	" min(server), min(stream) FROM outbox.status() WHERE database = current_database()"
-#define SCHEDULED "(SELECT sum((to_jsonb(r) ->> 'scheduled')::bigint) FROM outbox.stat_relays r)"
+#define SCHEDULED "(SELECT sum(scheduled) FROM outbox.stat_relays)"
 #define LATENCY "SELECT stage, samples, p50_ms / 1000, p95_ms / 1000, p99_ms / 1000, max_ms / 1000 FROM outbox.latency;"
 #define FLOW \
 	"SELECT extract(epoch FROM minute)::bigint / 60, enqueued, published, failed FROM outbox.throughput" \

@@ -253,14 +253,12 @@ const TopView top_views[TOP_VIEWS] = {
 	[TOP_SUBSCRIPTIONS] = {
 		.name = "subscriptions",
 		.title = "Subs",
-		/* A database that is not updated yet lacks two columns, whose names then refer to those of "absent". */
 		.query = " SELECT stream || '/' || durable AS subscription, state, extract(epoch FROM s.lag) AS lag,"
 				 " coalesce(w.counts ->> (stream || '/' || durable), s.not_stored::text) AS waiting,"
 				 " applied, failures, CASE WHEN s.is_handled_here THEN coalesce(p.count, 0) END AS parked, last_error"
-				 " FROM (SELECT NULL::interval AS lag, NULL::bigint AS waiting) absent"
-				 " CROSS JOIN LATERAL (SELECT (SELECT pg_catalog.jsonb_object_agg(stream || '/' || durable, waiting)"
-				 " FROM outbox.subscriptions WHERE " TOP_MANY_QUEUED " IS NULL) AS counts) w"
-				 " CROSS JOIN LATERAL (SELECT stream, durable, state, lag, applied, failures, last_error,"
+				 " FROM (SELECT pg_catalog.jsonb_object_agg(stream || '/' || durable, waiting) AS counts"
+				 " FROM outbox.subscriptions WHERE " TOP_MANY_QUEUED " IS NULL) w"
+				 " CROSS JOIN (SELECT stream, durable, state, lag, applied, failures, last_error,"
 				 " handler IS NOT NULL OR NOT EXISTS (SELECT FROM bridge) AS is_handled_here,"
 				 " CASE WHEN handler IS NOT NULL THEN pending + held END AS not_stored FROM outbox.subscriptions) s"
 				 " LEFT JOIN (SELECT stream, durable, count(*) FROM parked GROUP BY 1, 2) p USING (stream, durable)",

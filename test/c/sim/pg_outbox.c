@@ -223,18 +223,6 @@ outbox_event_id_may_be_reused(const OutboxCatalog *catalog)
 	return false;
 }
 
-int
-outbox_event_id_key_count(const OutboxCatalog *catalog)
-{
-	return 1;
-}
-
-int64
-outbox_event_id_position(const OutboxCatalog *catalog, const pg_uuid_t *id, int key)
-{
-	return 0;
-}
-
 /* ---------- src/log/writer.c ---------- */
 
 void

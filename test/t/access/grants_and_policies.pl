@@ -170,7 +170,7 @@ my @calls = (
 	q{SELECT outbox.inbox_set_version('c', 't', 'trap', 7)}, q{SELECT outbox.inbox_forget('c')}, q{SELECT count(*) FROM outbox.inbox_consumers},
 	q{SELECT outbox.subscribe('OUTBOX', 'trap', 'trap.handle')}, q{SELECT outbox.subscribe('OUTBOX', 'trap', 'trap.handle', subject => 'a.>', batch_size => 7)},
 	q{SELECT outbox.subscribe_partitions('PARTS', 'trap', 'trap.handle', 2, subject => 'parts.{partition}.>')}, q{SELECT outbox.unsubscribe('PARTS', 'trap')},
-	q{SELECT outbox.alter_subscription('OUTBOX', 'trap', poison_policy => 'park', inbox => 'other')}, q{SELECT outbox.library_fits()},
+	q{SELECT outbox.alter_subscription('OUTBOX', 'trap', poison_policy => 'park', inbox => 'other')},
 	q{SELECT outbox.scheduled_events(NULL, NULL)},
 	q{SELECT * FROM outbox.handled_by('00000000-0000-0000-0000-000000000001')},
 	q{SELECT t.* FROM (SELECT event_id FROM outbox.events LIMIT 1) e, outbox.trace(e.event_id) t},

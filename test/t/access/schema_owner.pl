@@ -84,7 +84,8 @@ SKIP:
 			  . ' CREATE TRIGGER audit AFTER DELETE ON outbox.privileges EXECUTE FUNCTION public.audit()',
 			qr/Role app owns the function of trigger audit on table outbox\.privileges/ ]);
 	$node->safe_psql('old', q{SELECT outbox.grant_producer('app'); CREATE FUNCTION outbox.helper() RETURNS int RETURN 1; ALTER EXTENSION outbox UPDATE});
-	is($node->safe_psql('old', 'SELECT outbox.library_fits()'), 't', 'the update accepts the usual grants and a function of a superuser');
+	is($node->safe_psql('old', q{SELECT extversion = outbox.library_version() FROM pg_extension WHERE extname = 'outbox'}),
+		't', 'the update accepts the usual grants and a function of a superuser');
 }
 
 check_no_crash($node);

@@ -1,4 +1,4 @@
-# A Citus cluster of the last release is updated from its coordinator.
+# A Citus cluster of release 1.1.0 is updated from its coordinator.
 
 use strict;
 use warnings;
@@ -28,7 +28,6 @@ sql(q{
 sql($work);
 install_current($install);
 $_->restart foreach $node, $worker;
-sql($work);
 sql('ALTER EXTENSION outbox UPDATE');
 is($_->safe_psql('postgres', q{SELECT extversion = outbox.library_version() FROM pg_extension WHERE extname = 'outbox'}), 't', $_->name . ' is updated')
   foreach $node, $worker;
@@ -41,7 +40,7 @@ sql("$work; INSERT INTO notes VALUES (1)");
 like(slurp_file($worker->logfile, $offset), qr/PREPARE TRANSACTION/, 'an event commits in two phases');
 $worker->safe_psql('postgres', $work);
 ok(wait_published($_, 'postgres'), $_->name . ' publishes') foreach $node, $worker;
-is($nats->info('OUTBOX')->{messages}, 5, 'the events from before, between and after');
+is($nats->info('OUTBOX')->{messages}, 4, 'the events from before and after');
 
 check_no_crash($_) foreach $node, $worker;
 done_testing();

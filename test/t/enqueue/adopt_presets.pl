@@ -38,7 +38,6 @@ CREATE TABLE "OutboxMessage" ("MessageType" text, "OutboxId" uuid REFERENCES "Ou
 CREATE TABLE plain (type text, metadata json, aggregatetype text DEFAULT 'a', aggregateid text DEFAULT '1',
 	payload text, $id);
 CREATE TABLE with_headers (LIKE plain INCLUDING ALL);
-CREATE TABLE early (LIKE plain INCLUDING ALL);
 SQL
 
 my $seen = 0;
@@ -71,13 +70,7 @@ sql(adopt($_)) foreach sort keys %adopt;
 
 # A completed row whose event is not in the log, as after retention.
 sql(q{SET session_replication_role = replica; INSERT INTO own_listener VALUES ('sent', 'own', NULL, now())});
-install_current($install);
-sql('ALTER EXTENSION outbox UPDATE');
-is( forwarded(q{
-		SELECT outbox.adopt('early', 'debezium', headers => 'metadata'); INSERT INTO early VALUES ('a', '{"k": "v"}')}),
-	'a', 'a table can be adopted before the restart');
-$node->restart;
-is(forwarded(q{INSERT INTO early VALUES ('a', '{"k k": "v"}')}), 'a', '... and takes any header after it');
+update_node($node, $install, 'postgres');
 is( forwarded(qq{
 		INSERT INTO spring VALUES ('a', '$old_listener'), ('missed', '$listener'); INSERT INTO wolverine VALUES ('b');
 		INSERT INTO polled VALUES ('c'); INSERT INTO with_headers VALUES ('d', '{"k": "v"}')}),

@@ -1,4 +1,4 @@
-# Users read today's manual beside any release. So each page and section that a release names must still exist.
+# Users read today's manual beside this version and the last release. Each page and section that they name must exist.
 
 use strict;
 use warnings;
@@ -7,13 +7,12 @@ use File::Find qw(find);
 use List::Util qw(uniq);
 use OutboxDocs;
 use OutboxNode;
+use OutboxRelease qw(newest_release);
 use PostgreSQL::Test::Utils;
 use Test::More;
 
 my $releases = $ENV{OUTBOX_RELEASES} or plan skip_all => 'needs the releases from the git history';
-my %trees = map { $_ => "$releases/$_" } page_text('sql/update/RELEASED') =~ /^([\d.]+) /mg;
-
-$trees{'the checkout'} = checkout();
+my %trees = (newest_release() => "$releases/" . newest_release(), 'the checkout' => checkout());
 
 # Returns the text of all files that have messages, catalog comments, alerts or manual pages.
 sub sources_of
@@ -34,9 +33,8 @@ sub places_in
 
 	push @places, "$1#" . anchor($2) while $text =~ m{\b(docs/[\w/-]+\.md), \\?"(\w[^"\\]*)\\?"}g;
 
-	# These get their page at run time. Up to 1.2.0, the reasons of health() were rows of VALUES.
-	foreach my $section (qr/SEE\("([^"]+)"\)/, qr/section => '([^']+)'/,
-		qr/^ +\('\w+', '(?:critical|warning)', '([A-Z][^']+)',/m)
+	# These get their page at run time.
+	foreach my $section (qr/SEE\("([^"]+)"\)/, qr/section => '([^']+)'/)
 	{
 		push @places, map { 'docs/failures.md#' . anchor($_) } $text =~ /$section/g;
 	}

@@ -127,7 +127,7 @@ ok(wait_for_query($node, $db, q{SELECT (SELECT sum(published) = 322 FROM outbox.
 my @remedies = split(/\n/, ask('SELECT remedy FROM outbox.health()'));
 my $piped = (run_top(@there, qw(-v health -i 0.1), $db))[1] =~ s/\s+/ /gr;
 like($piped, qr/\Q$_\E/, 'a pipe gets the whole remedy') foreach @remedies;
-is((run_top(@there, qw(-v relays -i 0.1 -s), $_, $db))[0], 0, "--sort $_") foreach 'flying', 'in flight';
+is((run_top(@there, qw(-v relays -i 0.1 -s), 'in flight', $db))[0], 0, '--sort takes a title with a space');
 
 # --- a terminal
 my $terminal;

@@ -47,8 +47,8 @@ sub survives_a_dump
 my $works = '{"id": 2} without enqueuing';
 my $remedies = q{SELECT DISTINCT remedy FROM outbox.lint() WHERE remedy ~ 'rule_carry'};
 
-sql_in('postgres', 'CREATE DATABASE library_first');
-sql_in('library_first', <<'SQL');
+sql_in('postgres', 'CREATE DATABASE updated');
+sql_in('updated', <<'SQL');
 CREATE EXTENSION outbox;
 CREATE FUNCTION is_even(int) RETURNS boolean LANGUAGE plpgsql AS 'BEGIN RETURN $1 % 2 = 0; END';
 CREATE TABLE t (id int PRIMARY KEY, secret text) PARTITION BY LIST (id);
@@ -58,23 +58,19 @@ SELECT outbox.capture('t', insert_event => 'even', condition => 'is_even(NEW.id)
 CREATE TABLE m (id int PRIMARY KEY, body text);
 SELECT outbox.adopt('m', aggregate_type => '''m''', aggregate_id => 'id', event_type => '''e''', payload => 'body', mark => 'delete');
 SQL
-sql_in('postgres', "CREATE DATABASE $_ TEMPLATE library_first") foreach qw(sql_first busy);
-dump_to('library_first', 'full');
-dump_to('library_first', 'schema', '--schema-only');
+sql_in('postgres', 'CREATE DATABASE busy TEMPLATE updated');
+dump_to('updated', 'full');
+dump_to('updated', 'schema', '--schema-only');
 my $listed = 'SELECT * FROM outbox.captures; SELECT * FROM outbox.guards';
-my $original = sql_in('library_first', $listed);
+my $original = sql_in('updated', $listed);
 
 install_current($install);
-sql_in('sql_first', q{ALTER EXTENSION outbox UPDATE; ALTER TABLE t RENAME secret TO hidden; SELECT outbox.guard('g')});
-is(outcome('sql_first'), $works, 'new SQL objects, old library: a rename is followed, and a guard is made');
 $node->restart;
-sql_in('library_first', 'ALTER TABLE t RENAME secret TO hidden');
-is(outcome('library_first'), $works, 'new library, old SQL objects: a rename is followed');
-sql_in('library_first', 'ALTER TABLE t RENAME hidden TO secret; ALTER EXTENSION outbox UPDATE');
-is(sql_in('library_first', $listed), $original, 'the update keeps the captures and guards');
-is(outcome('library_first'), $works, '... and they work');
-survives_a_dump('library_first');
-is(sql_in('library_first', <<'SQL'), "D\npublic.m\npublic.m_new", 'a rename leaves a trigger disabled, and lint() reports a copy of the release\'s adoption');
+sql_in('updated', 'ALTER EXTENSION outbox UPDATE');
+is(sql_in('updated', $listed), $original, 'the update keeps the captures and guards');
+is(outcome('updated'), $works, '... and they work');
+survives_a_dump('updated');
+is(sql_in('updated', <<'SQL'), "D\npublic.m\npublic.m_new", 'a rename leaves a trigger disabled, and lint() reports a copy of the release\'s adoption');
 BEGIN;
 ALTER TABLE t DISABLE TRIGGER outbox_capture_000001_truncate;
 ALTER TABLE t RENAME secret TO hidden;
@@ -85,16 +81,15 @@ SELECT object FROM outbox.lint() WHERE remedy ~ 'unadopt';
 ROLLBACK;
 SQL
 
-sql_in('sql_first', sql_in('sql_first', $remedies) =~ s/As a superuser: //gr);
-is(sql_in('sql_first', $remedies) . outcome('sql_first'), $works, 'after an update under the old library, the remedy of lint() works');
-survives_a_dump('sql_first');
-
 my $writer = $node->background_psql('busy');
 $writer->query_safe('BEGIN; LOCK TABLE t_all IN ROW EXCLUSIVE MODE');
 sql_in('busy', 'ALTER EXTENSION outbox UPDATE');
 $writer->quit;
 like(sql_in('busy', $remedies), qr/^[^\n]*'public\.t'[^\n]*$/, 'the update does not wait for a table that is being written, and lint() reports it');
 is(outcome('busy'), $works, '... whose capture works');
+sql_in('busy', sql_in('busy', $remedies) =~ s/As a superuser: //gr);
+is(sql_in('busy', $remedies) . outcome('busy'), $works, '... also after the remedy');
+survives_a_dump('busy');
 
 load('restored', 'full');
 is(sql_in('restored', $listed), $original, 'a full dump of the release has the captures and guards');

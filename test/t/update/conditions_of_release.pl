@@ -1,5 +1,5 @@
 # Conditions of captures that release 1.0.0 made run as the table's owner, too:
-# after an update in either order, and after a restore of its dump.
+# after an update, and after a restore of its dump.
 
 use strict;
 use warnings;
@@ -14,8 +14,8 @@ my $install = release_install('1.0.0');
 my $node = new_cluster('main', install_path => $install->{path}, create_extension => 0, extra => 'outbox.workers = 0');
 my $dump = PostgreSQL::Test::Utils::tempdir() . '/dump.sql';
 
-$node->safe_psql('postgres', 'CREATE ROLE owner; CREATE DATABASE library_first; CREATE DATABASE restored');
-$node->safe_psql('library_first', <<'SQL');
+$node->safe_psql('postgres', 'CREATE ROLE owner; CREATE DATABASE updated; CREATE DATABASE restored');
+$node->safe_psql('updated', <<'SQL');
 CREATE EXTENSION outbox;
 GRANT CREATE ON SCHEMA public TO owner;
 SELECT outbox.grant_producer('owner');
@@ -25,8 +25,8 @@ CREATE TABLE t (id int) PARTITION BY LIST (id);
 CREATE TABLE t_all PARTITION OF t DEFAULT;
 SELECT outbox.capture('t', aggregate_id => '{id}', insert_event => 'odd', condition => 'is_odd(NEW.id)');
 SQL
-$node->safe_psql('postgres', 'CREATE DATABASE sql_first TEMPLATE library_first');
-$node->command_ok([ 'pg_dump', '-f', $dump, 'library_first' ], 'a dump of the release');
+$node->safe_psql('postgres', 'CREATE DATABASE busy TEMPLATE updated');
+$node->command_ok([ 'pg_dump', '-f', $dump, 'updated' ], 'a dump of the release');
 
 # Who ran the condition for two new rows, and which of them made an event.
 sub write_rows
@@ -38,18 +38,20 @@ sub write_rows
 }
 
 install_current($install);
-$node->safe_psql('sql_first', 'ALTER EXTENSION outbox UPDATE');
-like(write_rows('sql_first'), qr/^\w+ \w+ 1$/, 'new SQL objects, old library: the condition still decides');
 $node->restart;
-like(write_rows('library_first'), qr/^\w+ \w+ 1$/, 'new library, old SQL objects: the condition still decides');
-$node->safe_psql('library_first', 'ALTER EXTENSION outbox UPDATE');
-is(write_rows('library_first'), 'owner owner 1', 'after the update it runs as the owner');
+$node->safe_psql('updated', 'ALTER EXTENSION outbox UPDATE');
+is(write_rows('updated'), 'owner owner 1', 'after the update it runs as the owner');
 
 my $remedy = q{SELECT remedy FROM outbox.lint() WHERE problem LIKE 'condition%' AND severity = 'error'};
-is($node->safe_psql('library_first', $remedy), '', '... and lint() has no complaint');
-like($node->safe_psql('sql_first', 'SELECT h::text FROM outbox.health() h'), qr/condition.*rights of the writer/, 'after an update under the old library, health() reports the condition');
-$node->safe_psql('sql_first', $node->safe_psql('sql_first', $remedy) =~ s/^As a superuser: //r);
-is(write_rows('sql_first'), 'owner owner 1', '... and the remedy works');
+is($node->safe_psql('updated', $remedy), '', '... and lint() has no complaint');
+
+my $writer = $node->background_psql('busy');
+$writer->query_safe('BEGIN; LOCK TABLE t_all IN ROW EXCLUSIVE MODE');
+$node->safe_psql('busy', 'SET client_min_messages = error; ALTER EXTENSION outbox UPDATE');
+$writer->quit;
+like($node->safe_psql('busy', 'SELECT h::text FROM outbox.health() h'), qr/condition.*rights of the writer/, 'if the table is in use during the update, health() reports the condition');
+$node->safe_psql('busy', $node->safe_psql('busy', $remedy) =~ s/^As a superuser: //r);
+is(write_rows('busy'), 'owner owner 1', '... and the remedy works');
 
 $node->command_ok([ 'psql', '-Xq', '-v', 'ON_ERROR_STOP=1', '-f', $dump, 'restored' ], 'the dump is restored');
 is(write_rows('restored'), 'owner owner 1', '... and its condition runs as the owner');

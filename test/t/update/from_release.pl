@@ -1,6 +1,7 @@
 # A database of a release, with one of everything that users store, comes to this version
-# whole: library first, SQL objects first, by pg_dump and by pg_upgrade. Its catalog is then that
-# of a new installation, its roles have what is new, and its archive can be replayed.
+# whole: in place, by pg_dump and by pg_upgrade. Its catalog is then that of a new installation,
+# its roles have what is new, and its archive can be replayed. Between the restart and the update,
+# applications write to the last release's objects. With older ones, each write fails with its transaction.
 #
 # Runs for each release since 1.0.0.
 
@@ -37,6 +38,7 @@ mkdir("$dir/archive") or die "could not make $dir/archive: $!";
 my $node = new_cluster('main', nats => $nats, install_path => $install->{path}, create_extension => 0, extra => $conf);
 use_node($node);
 my @kinds = qw(producer consumer relay reader tenant monitor operator);
+my ($stored_query, %stored);
 
 sub fill
 {
@@ -64,6 +66,7 @@ CREATE TABLE orders (id int PRIMARY KEY, v text);
 SELECT outbox.capture('orders', 'order'), outbox.guard('orders', 'order');
 CREATE TABLE legacy (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregatetype text, aggregateid text, type text, payload jsonb);
 SELECT outbox.adopt('legacy', 'debezium', backlog => 'false');
+CREATE TABLE notes (); CREATE TABLE renamed (); CREATE TABLE plain (a int) PARTITION BY LIST (a);
 CREATE VIEW my_events AS SELECT * FROM outbox.events;
 SELECT outbox.inbox_accept('consumer', md5(i::text)::uuid) FROM generate_series(1, 50) i;
 SELECT outbox.inbox_accept_version('consumer', gen_random_uuid(), 'a', '1', 1);
@@ -180,30 +183,71 @@ SQL
 	return;
 }
 
-# While library and SQL objects differ, applications and monitors go on, and nothing is published.
+# Each of these makes an event, fills the inbox, or is followed by an event trigger.
+my %writes = (
+	'enqueue()' => q{SET ROLE a_producer;
+		SELECT count(outbox.enqueue_text('between', (i % 2)::text, 'e', i::text)) FROM generate_series(1, 600) i},
+	'an INSERT into outbox.events' => q{SET ROLE a_producer;
+		INSERT INTO outbox.events (aggregate_type, aggregate_id, event_type, payload) VALUES ('view', '1', 'e', '{}')},
+	'a captured INSERT' => q{INSERT INTO orders VALUES (50, 'between')},
+	'a captured UPDATE' => q{UPDATE orders SET v = 'between' WHERE id = 1},
+	'a captured DELETE' => 'DELETE FROM orders WHERE id = 2',
+	'an adopted INSERT' =>
+	  q{INSERT INTO legacy (aggregatetype, aggregateid, type, payload) VALUES ('old', '50', 'made', '{}')},
+	'the inbox' => q{SET ROLE a_consumer; SELECT outbox.inbox_accept('consumer', gen_random_uuid())},
+	"a column's new name" => 'ALTER TABLE plain RENAME a TO b',
+	"a table's new name" => 'ALTER TABLE renamed RENAME TO was_renamed',
+	'a new partition' => 'CREATE TABLE plain_rest PARTITION OF plain DEFAULT',
+	'a new owner' => 'ALTER TABLE plain OWNER TO by_hand_owner',
+	'a new trigger' =>
+	  'CREATE TRIGGER quiet BEFORE UPDATE ON plain FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()');
+
+# The event trigger of 1.0.0 does not fire for it.
+delete $writes{'a new trigger'} if $release eq '1.0.0';
+
+sub check_writes
+{
+	my ($db) = @_;
+	my $counts = 'SELECT (SELECT count(*) FROM notes), (SELECT count(*) FROM outbox.log)';
+	my $events = sql_in($db, 'SELECT count(*) FROM outbox.log');
+	my $works = $release eq newest_release();
+
+	foreach my $name (sort keys %writes)
+	{
+		my (undef, undef, $error) = $node->psql($db, "BEGIN; INSERT INTO notes DEFAULT VALUES; $writes{$name}; COMMIT",
+			extra_params => [ '-v', 'VERBOSITY=verbose' ]);
+
+		like($error, $works ? qr/\A\z/ : qr/ERROR:  55000: .*^HINT: [^\n]*run ALTER EXTENSION outbox UPDATE/ms,
+			"in between: $name " . ($works ? 'works' : 'fails, and names the cure'));
+	}
+	is(sql_in($db, $counts), $works ? keys(%writes) . '|' . ($events + 605) : "0|$events",
+		'in between: each of those transactions has committed with its events, or not at all');
+	return if $works;
+
+	my (undef, $out, $error) = $node->psql($db, <<"SQL");
+BEGIN; ALTER EXTENSION outbox UPDATE; $writes{'a captured INSERT'}; SELECT 'written'; ROLLBACK;
+$writes{'a captured INSERT'};
+SQL
+	like("$out\n$error", qr/\Awritten\n.*different versions/s, 'in between: an update that is rolled back lets no write pass');
+	return;
+}
+
+# Between the restart and the update, nothing is published, and all that only reads goes on.
 sub check_in_between
 {
-	my ($server, $db, $name) = @_;
+	my ($db) = @_;
 
-	ok(wait_state($server, $db, 'version mismatch', timeout => 60), "$name: relays wait");
-	$server->safe_psql($db, <<'SQL');
-BEGIN;
-INSERT INTO orders VALUES (50, 'between');
-INSERT INTO legacy (aggregatetype, aggregateid, type, payload) VALUES ('old', '50', 'made', '{}');
-SET ROLE a_producer;
-SELECT count(outbox.enqueue_text('between', (i % 2)::text, 'e', i::text)) FROM generate_series(1, 600) i;
-INSERT INTO outbox.events (aggregate_type, aggregate_id, event_type, payload) VALUES ('view', '1', 'e', '{}');
-COMMIT;
-RESET ROLE;
-SELECT outbox.inbox_accept('consumer', gen_random_uuid());
-VACUUM ANALYZE;
-REINDEX TABLE outbox.log_0;
-SQL
-	is($server->safe_psql($db, q{SET enable_seqscan = off; SELECT count(*), min(publish_state), max(publish_state) FROM outbox.history('between', '1')}),
-		'300|pending|pending', "$name: events are enqueued, and found by their aggregate");
-	like($server->safe_psql($db, 'SET ROLE a_monitor; SELECT reason FROM outbox.health()'), qr/^wrong_version$/m, "$name: health() says why they wait");
-	is($server->safe_psql($db, q{SELECT detail FROM outbox.health() WHERE reason = 'check_failed'}),
-		'', "$name: and all its checks run");
+	ok(wait_state($node, $db, 'version mismatch', timeout => 60), 'in between: relays wait');
+	is(sql_in($db, $stored_query), $stored{$db}, 'in between: all is there');
+	check_writes($db);
+	is(($node->psql($db, 'VACUUM ANALYZE; REINDEX TABLE outbox.log_0'))[0], 0, 'in between: VACUUM and REINDEX work');
+	run_quietly($node, 'in between: pg_dump works', 'pg_dump', '-Fc', '-f', "$dir/between", $db);
+	is(sql_in($db, q{SET enable_seqscan = off; SELECT count(*), min(publish_state) FROM outbox.history('held', '1')}),
+		'200|pending', 'in between: events are found by their aggregate');
+	is(sql_in($db, q{SELECT count(*) FROM outbox.events WHERE aggregate_type = 'between' AND publish_state <> 'pending'}),
+		0, 'in between: new events wait');
+	like(sql_in($db, 'SET ROLE a_monitor; SELECT reason FROM outbox.health()'), qr/^wrong_version$/m, 'in between: health() says why');
+	is(sql_in($db, q{SELECT detail FROM outbox.health() WHERE reason = 'check_failed'}), '', '... and all its checks run');
 	return;
 }
 
@@ -237,13 +281,17 @@ SQL
 sql_in('postgres', join('', map { "CREATE ROLE $_;" } qw(by_hand by_hand_owner has_all), map { "a_$_" } @kinds));
 $nats->tool('publish', 'in.good', '{"n": 1}');
 $nats->tool('publish', 'in.bad', '{"n": 2}');
-fill($_) foreach qw(library_first sql_first dumped upgraded);
-sql_in('library_first', 'SET client_min_messages = error; CREATE PUBLICATION everything FOR ALL TABLES');
+fill($_) foreach qw(in_place dumped upgraded);
+sql_in('in_place', 'SET client_min_messages = error; CREATE PUBLICATION everything FOR ALL TABLES');
+my $steps = slurp_file("$ENV{OUTBOX_CHECKOUT}/docs/reference/older-updates.md");
+my ($for_publication) = $steps =~ /`(ALTER TABLE [^`]* REPLICA IDENTITY FULL)`/ or die 'the manual has no step for a publication';
+my ($for_indexes) = $steps =~ /^((?:SELECT format\('CREATE [A-Z ]*INDEX CONCURRENTLY.*\n)+)/m or die 'the manual has no recipe';
+sql_in('in_place', "$for_indexes$for_publication") if $release eq '1.0.0';
 # The dump then names every function.
 sql_in('dumped', 'GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA outbox TO has_all');
 is(sql_in('dumped', 'SELECT outbox.library_version()'), $release, 'this is the release');
-my $stored_query = stored_query('dumped');
-my %stored = map { $_ => sql_in($_, $stored_query) } qw(library_first sql_first dumped upgraded);
+$stored_query = stored_query('dumped');
+%stored = map { $_ => sql_in($_, $stored_query) } qw(in_place dumped upgraded);
 my $privileges = 'SELECT DISTINCT kind, privilege, object, columns FROM outbox.privileges WHERE kind <> \'owner\'';
 my $released_privileges = sql_in('dumped', "$privileges ORDER BY 1, 2, 3");
 my @public = slurp_file("$ENV{OUTBOX_RELEASES}/$release/docs/reference.md") =~ /(?:^### outbox\.|<a id="outbox)(\w+)/mg;
@@ -256,12 +304,13 @@ run_quietly($node, 'pg_dump of the release', 'pg_dump', '-Fc', '-f', "$dir/dump"
 sql_in('postgres', 'DROP DATABASE dumped');
 
 ##########################################################################
-# SQL objects first: the server has still loaded the old library.
+# The wrong order: the server has still loaded the old library.
 
 install_current($install);
-sql_in('sql_first', 'ALTER EXTENSION outbox UPDATE');
-is(sql_in('sql_first', $stored_query), $stored{sql_first}, 'SQL first: all is there');
-check_in_between($node, 'sql_first', 'SQL first');
+like(($node->psql('in_place', 'ALTER EXTENSION outbox UPDATE'))[2], qr/ERROR: .*earlier library.*HINT:  Restart the server/s,
+	'before the restart, the update is refused');
+is(sql_in('in_place', q{SELECT extversion FROM pg_extension WHERE extname = 'outbox'}), $release, '... and changes nothing');
+ok(wait_relay($node, 'in_place', timeout => 60), '... so the relay goes on');
 $node->stop;
 
 ##########################################################################
@@ -290,27 +339,17 @@ check_no_crash($upgraded);
 $upgraded->stop;
 
 ##########################################################################
-# Library first, under a publication of all tables, and with the preparations that the manual names.
+# In place, under a publication of all tables, and with the preparations that the manual names.
 
-check_works($node, 'sql_first', 'SQL first');
-is(sql_in('library_first', $stored_query), $stored{library_first}, 'library first: all is there');
-check_in_between($node, 'library_first', 'library first');
-if ($release eq '1.0.0')
-{
-	my $manual = slurp_file("$ENV{OUTBOX_CHECKOUT}/docs/reference/older-updates.md");
-	my ($recipe) = $manual =~ /^((?:SELECT format\('CREATE [A-Z ]*INDEX CONCURRENTLY.*\n)+)/m or die 'the manual has no recipe';
-	my ($for_publication) = $manual =~ /`(ALTER TABLE [^`]* REPLICA IDENTITY FULL)`/ or die 'the manual has no step for a publication';
-
-	sql_in('library_first', "$recipe$for_publication");
-}
+check_in_between('in_place');
 my $btrees = q{SELECT count(*), array_agg(indexrelid ORDER BY 1) FROM (SELECT indexrelid FROM pg_index WHERE pg_get_indexdef(indexrelid) ~ 'btree \((agg_key|event_id\)$)' ORDER BY 1) i};
-my $built = sql_in('library_first', $btrees);
-like($built, qr/^16\|/, 'library first: the btrees are there before the update');
-$stored{library_first} = sql_in('library_first', $stored_query =~ s/outbox\.events/outbox.events WHERE aggregate_type IN ('held', 'dead', 'published')/r);
-sql_in('library_first', 'ALTER EXTENSION outbox UPDATE');
-is(sql_in('library_first', $btrees), $built, '... and the update takes them');
-is(sql_in('library_first', $stored_query =~ s/outbox\.events/outbox.events WHERE aggregate_type IN ('held', 'dead', 'published')/r), $stored{library_first}, '... and keeps all');
-check_works($node, 'library_first', 'library first');
+my $built = sql_in('in_place', $btrees);
+like($built, qr/^16\|/, 'in place: the btrees are there before the update');
+$stored{in_place} = sql_in('in_place', $stored_query =~ s/outbox\.events/outbox.events WHERE aggregate_type IN ('held', 'dead', 'published')/r);
+sql_in('in_place', 'ALTER EXTENSION outbox UPDATE');
+is(sql_in('in_place', $btrees), $built, '... and the update takes them');
+is(sql_in('in_place', $stored_query =~ s/outbox\.events/outbox.events WHERE aggregate_type IN ('held', 'dead', 'published')/r), $stored{in_place}, '... and keeps all');
+check_works($node, 'in_place', 'in place');
 
 ##########################################################################
 # By a dump.
@@ -325,7 +364,7 @@ check_works($node, 'dumped', 'dump');
 # What holds for all of them.
 
 $nats->tool('publish', 'in.good', '{"n": 3}');
-foreach my $db (qw(library_first sql_first dumped))
+foreach my $db (qw(in_place dumped))
 {
 	ok(wait_for_query($node, $db, 'SELECT array_agg(payload->>\'n\' ORDER BY payload) = \'{1,3}\' FROM effects'), "$db: the subscription goes on where it was");
 	mkdir("$dir/$db.files") or die "could not make $dir/$db.files: $!";
@@ -339,7 +378,7 @@ sql_in('postgres', 'CREATE DATABASE fresh');
 sql_in('fresh', 'CREATE EXTENSION outbox; ALTER TABLE outbox.delivery ENABLE ROW LEVEL SECURITY');
 my $fresh = catalog($node, 'fresh');
 cmp_ok(scalar(@$fresh), '>', 1000, 'the catalog of a new installation');
-is(join("\n", @{ differences(catalog($node, $_), $fresh) }), '', "$_: the catalog is the same") foreach qw(library_first sql_first);
+is(join("\n", @{ differences(catalog($node, 'in_place'), $fresh) }), '', 'the updated catalog is the same');
 is(sql_in('fresh', "$privileges AND string_to_array(since, '.')::int[] <= string_to_array('$release', '.')::int[] ORDER BY 1, 2, 3"), $released_privileges, 'privileges that the release did not have say since when they are there');
 my %kept = map { $_ => 1 } split(/\n/, sql_in('fresh', $signatures)),
 	slurp_file("$ENV{OUTBOX_CHECKOUT}/docs/reference.md") =~ /(?:^### outbox\.|<a id="outbox)(\w+)/mg;
@@ -347,7 +386,7 @@ my %kept = map { $_ => 1 } split(/\n/, sql_in('fresh', $signatures)),
 is(join("\n", grep { !$kept{$_} } @public, @released_signatures),
 	'', 'what was public still is, with the same arguments and results');
 
-run_quietly($node, 'pg_dump of an updated database', 'pg_dump', '-Fc', '-f', "$dir/again", 'sql_first');
+run_quietly($node, 'pg_dump of an updated database', 'pg_dump', '-Fc', '--no-publications', '-f', "$dir/again", 'in_place');
 sql_in('postgres', 'CREATE DATABASE again');
 run_quietly($node, '... and its restore', 'pg_restore', '-d', 'again', "$dir/again");
 check_roles($node, 'again', 'dump after the update');

@@ -1,5 +1,5 @@
-# Updates of the extension under load: SQL objects and library of different versions
-# wait for each other. Applications enqueue all the time; relays publish when both fit.
+# Updates of the extension under load, with a made-up next version. Relays publish only while library and SQL objects
+# have one version. Applications enqueue beside a newer library, but not beside newer SQL objects.
 
 use strict;
 use warnings;
@@ -32,7 +32,7 @@ my $relay = wait_relay($node, $db, timeout => 60);
 my $load = start_load($node, $db, rate => 100, aggregates => 20);
 
 ##########################################################################
-# The next version's script is there, and is run: with the old library in memory.
+# The SQL objects are newer than the library, as on a promoted standby that has missed its restart.
 
 make_version($install, $new, parts => [qw(script control)], script => <<'SQL');
 ALTER TABLE outbox.log ADD remark text;
@@ -46,23 +46,29 @@ sql_in($db, "SELECT outbox.enqueue_text('before', '1', 'e', 'x')");
 ok(wait_for_query($node, $db, q{SELECT publish_state = 'published' FROM outbox.events WHERE aggregate_type = 'before'}), 'and publish');
 is(scalar(log_lines($node, $mark, qr/publishes nothing/)), 0, 'without complaint');
 
+stop_load($load);
+my $enqueue = q{SELECT outbox.enqueue_text('after', '1', 'e', 'x')};
+my $session = $node->background_psql($db, on_error_stop => 0);
+$session->query_safe($enqueue);
 sql_in($db, 'ALTER EXTENSION outbox UPDATE');
-is(version(), $new, 'an update under load');
+is(version(), $new, 'an update that is committed');
 ok(wait_state($node, $db, 'version mismatch', timeout => 60), 'the old library does not publish from new tables');
 like(own_status($node, $db)->{last_error}, qr/library is of version \Q$old\E, .* of version \Q$new\E: install that version of the library and restart the server/,
 	'status() says what to do');
 wait_until(10, sub { !relay_pid($node, $db) }) or die 'the relay stays';
 my $since = own_status($node, $db)->{since};
-my $enqueued = sql_in($db, 'SELECT max(position) FROM outbox.log');
-ok(wait_for_query($node, $db, "SELECT max(position) > $enqueued + 50 FROM outbox.log"), 'the applications go on');
+$session->query($enqueue);
+is($session->query('\echo :LAST_ERROR_SQLSTATE') =~ s/\s//gr, '55000', 'a session that has enqueued before is refused now');
+$session->quit;
+like(($node->psql($db, $enqueue))[2], qr/HINT: .*install that version of the library and restart the server/,
+	'so is a new one, with the cure');
 is(own_status($node, $db)->{since}, $since, 'no relay comes and goes');
 is(scalar(log_lines($node, $mark, qr/LOG: .*publishes nothing from database .*library is of version/)), 1, 'it complains once');
 # A worker exits if the update holds its lock for a second. The applications have no lock_timeout.
-is(scalar(grep { !/terminating background worker|due to lock timeout/ } log_lines($node, $mark, qr/ERROR|FATAL/)), 0, 'nobody meets an error');
+is(scalar(grep { !/terminating background worker|due to lock timeout/ } log_lines($node, $mark, qr/ERROR|FATAL/)), 2,
+	'nobody else meets an error');
 my ($refused) = sqlstates($node, $db, 'SELECT outbox.claim()');
 like("@$refused", qr/^55000 library and SQL objects of outbox have different versions/, 'claim() is refused');
-is(sql_in($db, q{SELECT count(*) FROM outbox.log WHERE remark IS NOT NULL}), 0, 'new columns are empty');
-stop_load($load);
 
 # ---- the library follows
 
@@ -73,7 +79,7 @@ ok(wait_published($node, $db), 'everything is published');
 check_stream($nats, $node, $db, 'updated');
 
 ##########################################################################
-# The other way round: the library is new, the SQL objects are old.
+# The usual order: the library is new, the SQL objects are old.
 
 sql_in($db, 'CREATE DATABASE late');
 sql_in('late', "CREATE EXTENSION outbox VERSION '$old'");
