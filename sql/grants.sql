@@ -14,14 +14,9 @@ SELECT 'relation', coalesce(parent.relname, c.relname), c.oid, c.relacl, acldefa
 FROM pg_class c LEFT JOIN pg_inherits i ON i.inhrelid = c.oid LEFT JOIN pg_class parent ON parent.oid = i.inhparent
 WHERE c.relnamespace = 'outbox'::regnamespace AND c.relkind IN ('r', 'p', 'v', 'm', 'S', 'f');
 
--- each function and relation is in a kind's list, or for its owner only
-SELECT DISTINCT what, name AS in_no_list FROM objects o
-WHERE NOT EXISTS (SELECT FROM outbox.privileges p WHERE p.object = o.name AND (p.kind = 'owner' OR (p.privilege = 'EXECUTE') = (o.what = 'function')));
--- what is for the owner only is nobody else's
-SELECT o.object AS both FROM outbox.privileges o JOIN outbox.privileges p USING (object) WHERE o.kind = 'owner' AND p.kind <> 'owner';
 -- lists name what exists
 SELECT p.* FROM outbox.privileges p
-WHERE NOT EXISTS (SELECT FROM objects o WHERE p.object = o.name AND (p.privilege = 'ALL' OR (p.privilege = 'EXECUTE') = (o.what = 'function')))
+WHERE NOT EXISTS (SELECT FROM objects o WHERE p.object = o.name AND (p.privilege = 'EXECUTE') = (o.what = 'function'))
    OR EXISTS (SELECT FROM unnest(p.columns) c WHERE NOT EXISTS (
         SELECT FROM pg_attribute a WHERE a.attrelid = to_regclass('outbox.' || quote_ident(p.object)) AND a.attname = c));
 -- nothing is open to PUBLIC but what is named
@@ -35,8 +30,8 @@ WHERE p.pronamespace = 'outbox'::regnamespace AND p.prosecdef AND ('search_path=
 -- what asks for its caller's rights has the function that it then calls as superuser, and which by itself has no rights
 SELECT p.oid::regprocedure AS without_function FROM pg_proc p
 WHERE p.pronamespace = 'outbox'::regnamespace AND p.prosrc = 'outbox_for_caller' AND NOT EXISTS (
-    SELECT FROM pg_proc f JOIN outbox.privileges o ON o.object = f.proname AND o.kind = 'owner'
-    WHERE f.pronamespace = p.pronamespace AND f.proname = p.proname || '_for' AND NOT f.prosecdef AND f.prorettype = p.prorettype AND f.proretset = p.proretset
+    SELECT FROM pg_proc f
+    WHERE f.proname NOT IN (SELECT object FROM outbox.privileges) AND f.pronamespace = p.pronamespace AND f.proname = p.proname || '_for' AND NOT f.prosecdef AND f.prorettype = p.prorettype AND f.proretset = p.proretset
       AND 'search_path=pg_catalog, pg_temp' = ANY (f.proconfig) AND f.proargtypes::text = concat_ws(' ', 'oid'::regtype::oid::text, nullif(p.proargtypes::text, '')));
 -- all that a monitor sees of events but payload and headers
 SELECT a.attname AS hidden FROM pg_attribute a
@@ -53,7 +48,7 @@ WHERE p.kind IN ('monitor', 'operator', 'producer') AND p.privilege = 'SELECT'
 ORDER BY 1, 2, 3;
 -- each kind has its two functions
 SELECT DISTINCT kind AS without_functions FROM outbox.privileges
-WHERE kind NOT IN ('owner', 'public') AND (to_regprocedure('outbox.grant_' || kind || '(name)') IS NULL OR to_regprocedure('outbox.revoke_' || kind || '(name)') IS NULL);
+WHERE kind <> 'public' AND (to_regprocedure('outbox.grant_' || kind || '(name)') IS NULL OR to_regprocedure('outbox.revoke_' || kind || '(name)') IS NULL);
 
 -- ---------------------------------------------------------------- roles
 SET client_min_messages = error;
@@ -106,7 +101,7 @@ GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA outbox TO regress_grants_member;
 GRANT SELECT ON ALL TABLES IN SCHEMA outbox TO regress_grants_member;
 SET ROLE regress_grants_member;
 SELECT pg_temp.attempt($$SELECT outbox.grant_relay('regress_grants_member')$$);
-SELECT pg_temp.attempt($$SELECT outbox.grant_kind('regress_grants_member', 'owner')$$);
+SELECT pg_temp.attempt($$SELECT outbox.grant_kind('regress_grants_member', 'reader')$$);
 SELECT pg_temp.attempt($$SELECT outbox.replay(query => 'SELECT 1')$$);
 SELECT pg_temp.attempt($$SELECT outbox.replay_for(10, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, '/', NULL, NULL)$$);
 SELECT pg_temp.attempt($$SELECT outbox.unsubscribe_for(10, 'GRANTS', 'other', true)$$);

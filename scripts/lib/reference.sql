@@ -80,7 +80,7 @@ CREATE TEMP VIEW entries AS
 SELECT f.name, pg_temp.sentence(f.comment) AS comment, coalesce(f.arguments, '{}') AS declarations, f.result,
        ARRAY(SELECT split_part(a, ' ', 1) FROM unnest(f.arguments) a) AS arguments,
        ARRAY(SELECT p.kind FROM outbox.privileges p
-             WHERE p.object = f.name AND p.kind NOT IN ('owner', 'public') ORDER BY p.kind) AS kinds,
+             WHERE p.object = f.name AND p.kind <> 'public' ORDER BY p.kind) AS kinds,
        format('%soutbox.%s(%s)%s', CASE WHEN f.is_procedure THEN 'CALL ' END, f.name,
               CASE WHEN length(array_to_string(f.arguments, ', ')) > 100
                    THEN E'\n    ' || array_to_string(f.arguments, E',\n    ')

@@ -8,5 +8,3 @@ SET xmloption = content SET xmlbinary = base64 SET quote_all_identifiers = off S
 SET transform_null_equals = off SET lc_monetary = 'C' SET lc_numeric = 'C' SET lc_time = 'C'$set$;
 END;
 COMMENT ON FUNCTION outbox.fixed_settings() IS 'the SET clauses that make a function read and write values in the same way in every session';
-
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'fixed_settings', NULL, '1.1.0');

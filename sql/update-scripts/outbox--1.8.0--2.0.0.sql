@@ -85,11 +85,8 @@ FROM pg_catalog.pg_proc WHERE pronamespace = 'outbox'::pg_catalog.regnamespace;
 
 -- ---- sql/install/access/privileges.sql
 
+COMMENT ON TABLE outbox.privileges IS 'what outbox.grant_producer() and its like grant: the privileges of each kind of role';
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'privileges');
-
--- ---- sql/install/fixed_settings.sql
-
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'fixed_settings', NULL, '1.1.0');
 
 -- ---- sql/install/helpers.sql
 
@@ -157,7 +154,6 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'library_version');
 
 -- ---- sql/install/log/tables.sql
 
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{id_key, id_key_changed, ledger, ring}'::name[]);
 INSERT INTO outbox.privileges VALUES ('public', 'SELECT', 'position', NULL, '1.2.0');
 
 -- ---- sql/update/identity.sql
@@ -170,18 +166,6 @@ UPDATE outbox.identity SET version = '2.0.0' WHERE version = '1.8.0';
 CALL outbox.fix_settings('outbox.not_armed_because');
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{arm, disarm}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'not_armed_because'), ('monitor', 'SELECT', 'identity');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{identify, require_armed, tell_armed, log_loaded}'::name[]);
-
--- ---- sql/install/log/origin.sql
-
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{current_origin, origin, jump_target, position_gaps}'::name[]);
-
--- ---- sql/install/log/lineage.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{lineage, own_name, archived_until, record_name, parted_lineage, database_of_file,
-                                record_earlier_lineage, branch_lineage, current_lineage,
-                                report_undated_copy}'::name[]), '1.4.0';
 
 -- ---- sql/install/log/snapshots.sql
 
@@ -223,7 +207,6 @@ COMMENT ON COLUMN outbox.events.attempts IS 'how often the event itself was refu
 COMMENT ON COLUMN outbox.events.next_attempt_at IS 'the earliest time at which a failed event is tried again';
 COMMENT ON COLUMN outbox.events.last_error IS 'the source, code and text of the last failure';
 COMMENT ON COLUMN outbox.events.agg_key IS 'the key of the index on aggregates; outbox.history() uses it';
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'find_position');
 INSERT INTO outbox.privileges VALUES ('producer', 'INSERT', 'events');
 INSERT INTO outbox.privileges VALUES ('reader', 'SELECT', 'events'), ('reader', 'EXECUTE', 'history');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'position_of'), ('reader', 'EXECUTE', 'position_of');
@@ -231,7 +214,6 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'events',
     '{position, event_id, aggregate_type, aggregate_id, event_type, subject, occurred_at, created_at, priority, not_before, content_type,
       dataschema, aggregate_version, publish_state, published_at, attempts, next_attempt_at, last_error, agg_key}');
 INSERT INTO outbox.privileges SELECT 'public', 'EXECUTE', unnest('{in_flight_positions, settled_at, aggregate_hash, aggregate_keys}'::name[]);
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'positions_in');
 
 -- ---- sql/install/log/citus.sql
 
@@ -240,8 +222,6 @@ CALL outbox.declare_reason('citus_not_atomic', 'critical', found_by => 'outbox.c
     remedy => 'As a superuser on the coordinator, run SELECT outbox.use_citus();');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{citus_tables, citus_refuse}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{use_citus, citus_is_used, citus_commit_in_two_phases, citus_findings}'::name[]);
 
 -- ---- sql/install/enqueue/enqueue.sql
 
@@ -283,7 +263,6 @@ END $$;
 
 CALL outbox.copy_comments('outbox.events', 'outbox.inserted_events');
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'producer', unnest('{SELECT, INSERT}'::text[]), 'inserted_events', '1.1.0';
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{events_insert, events_refuse}'::name[]);
 
 -- ---- sql/install/enqueue/lastval.sql
 
@@ -478,9 +457,6 @@ COMMENT ON COLUMN outbox.adoptions.function IS 'the trigger''s function';
 COMMENT ON COLUMN outbox.adoptions.enabled IS 'whether the trigger is enabled';
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{adopt, unadopt, adoption_call}'::name[]);
 INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'adoptions'), ('monitor', 'SELECT', 'adoptions');
-INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL',
-    unnest('{lint_adoptions}'::name[]), '1.1.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'lint_moves', '1.7.0');
 
 -- ---- sql/install/enqueue/adopt_health.sql
 
@@ -494,9 +470,6 @@ CALL outbox.declare_reason('adoption_outdated', 'warning', found_by => 'outbox.a
     section => 'Adopted table changed',
     meaning => 'an adopted table was replaced, or a column has a type that may not fit',
     remedy => 'Adopt the table again.');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'adoption_findings', NULL, '1.3.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{adoption_survives, adoption_column_findings, adoption_name_findings}'::name[]), '1.6.0';
 
 -- ---- sql/install/enqueue/health.sql
 
@@ -506,8 +479,6 @@ CALL outbox.declare_reason('max_pending_reached', 'critical', found_by => 'outbo
 CALL outbox.declare_reason('enqueue_refused', 'critical', found_by => 'outbox.refusal_findings',
     section => 'Log with triggers', meaning => 'enqueueing fails because the log has triggers or row-level security',
     remedy => 'Remove the triggers and row-level security from the log.');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_log');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'refusal_findings', NULL, '1.3.0');
 
 -- ---- sql/install/relay/waiting.sql
 
@@ -552,8 +523,6 @@ CALL outbox.declare_reason('too_many_waiting', 'critical', found_by => 'outbox.w
     section => 'Too many waiting aggregates', meaning => 'a relay has reached outbox.max_waiting_aggregates',
     remedy => 'Raise outbox.max_waiting_aggregates and reload, or end what makes the aggregates wait.');
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'scheduled_events', NULL, '1.3.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{relay_waits, first_late_event, waiting_findings}'::name[]), '1.3.0';
 
 -- ---- sql/install/monitor/status.sql
 
@@ -636,7 +605,6 @@ COMMENT ON COLUMN outbox.blocked_aggregates.error_code IS 'the error code of Jet
 INSERT INTO outbox.privileges VALUES ('public', 'SELECT', 'request_id_seq', NULL, '1.2.0');
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{dead_letters, discarded_events, blocked_aggregates}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{redrive, discard}'::name[]);
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{request, tell_relays, chosen_dead_letters}'::name[]);
 
 -- ---- sql/install/relay/failures.sql
 
@@ -651,7 +619,6 @@ CALL outbox.declare_reason('dead_letters', 'warning', found_by => 'outbox.failur
     section => 'Dead letter', meaning => 'events have become dead letters',
     remedy => 'Repair the cause and redrive the events, or discard them.');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'trouble');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{last_failure, failure_findings}'::name[]);
 
 -- ---- sql/install/relay/duplicates.sql
 
@@ -661,7 +628,6 @@ CALL outbox.declare_reason('events_deduplicated', 'warning', found_by => 'outbox
               'and new ids would repeat their effects. Otherwise give each event its own event_id, and enqueue the '
               'missing events again. They then arrive after later ones. '
               'To end this warning, run SELECT outbox.reset_stats();');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'duplicate_findings');
 
 -- ---- sql/install/relay/pauses.sql
 
@@ -675,7 +641,6 @@ CALL outbox.declare_reason('paused', 'warning', found_by => 'outbox.pause_findin
     remedy => 'SELECT outbox.resume();');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'pauses');
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{pause, resume}'::name[]);
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'pause_findings', NULL, '1.3.0');
 
 -- ---- sql/install/relay/routes.sql
 
@@ -732,9 +697,6 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'route', '1.1.0'), ('operator', 'EXECUTE', 'unroute', '1.1.0'), ('monitor', 'SELECT', 'routes', '1.1.0'),
     ('monitor', 'EXECUTE', 'partition_of', '1.1.0'), ('monitor', 'EXECUTE', 'stream_of', '1.1.0'), ('reader', 'EXECUTE', 'stream_of', '1.1.0'),
     ('reader', 'SELECT', 'route_partitions', '1.1.0'), ('reader', 'EXECUTE', 'template_subjects', '1.1.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{routing, route_complaint, check_route, check_route_fits, subjects_collide, warn_of_old_streams}'::name[]), '1.1.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'warn_of_overtaking', '1.2.0');
 
 -- ---- sql/install/relay/audit.sql
 
@@ -764,13 +726,9 @@ CALL outbox.declare_reason('events_unacknowledged', 'warning', found_by => 'outb
 CALL outbox.declare_reason('sequence_altered', 'critical', found_by => 'outbox.audit_findings',
     section => 'Sequence altered', meaning => 'the sequence outbox.position was altered, so enqueueing may fail',
     remedy => 'ALTER SEQUENCE outbox.position INCREMENT 1 CACHE 1 NO CYCLE; -- Run it as a superuser.');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{range_unacknowledged, passed_positions, send_passed, audit_findings, records_changed}'::name[]);
 
 -- ---- sql/install/relay/streams.sql
 
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'stream_servers', '1.4.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{stream_details, require_unlimited_streams}'::name[]), '1.2.0';
 CREATE OR REPLACE FUNCTION outbox.lint_streams(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 #variable_conflict use_column
@@ -869,8 +827,6 @@ BEGIN
     END IF;
     RETURN NULL;
 END $$;
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'relay_hint', '1.2.0');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{stream_facts, nats_library, lint_streams, storage_findings, stream_remedy}'::name[]);
 
 -- ---- sql/install/relay/stream_status.sql
 
@@ -907,8 +863,6 @@ COMMENT ON COLUMN outbox.stream_status.scheduled IS
 'as in outbox.stat_relays, for this stream';
 COMMENT ON COLUMN outbox.stream_status.in_flight IS 'events sent and not yet answered';
 COMMENT ON COLUMN outbox.stream_status.last_error IS 'the source, code and text of the last failure';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'shell_word', '1.2.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'stream_is_paused', '1.2.0');
 CREATE OR REPLACE FUNCTION outbox.stream_findings(OUT stream text, OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
@@ -922,8 +876,7 @@ BEGIN
     ORDER BY s.stream, s.since;
 END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
-    ('monitor', 'SELECT', 'stream_status', '1.1.0'), ('monitor', 'EXECUTE', 'stream_states', '1.1.0'),
-    ('owner', 'ALL', 'relay_streams', '1.1.0'), ('owner', 'ALL', 'named_stream_remedy', '1.1.0'), ('owner', 'ALL', 'stream_findings', '1.1.0');
+    ('monitor', 'SELECT', 'stream_status', '1.1.0'), ('monitor', 'EXECUTE', 'stream_states', '1.1.0');
 
 -- ---- sql/install/relay/outside_relays.sql
 
@@ -1011,8 +964,6 @@ CALL outbox.declare_reason('backlog_late', 'warning', found_by => 'outbox.relay_
     section => 'Events are late', meaning => 'an event has waited longer than outbox.lag_warning',
     remedy => 'Look for another reason in this list. If there is none, the relay is slower than the producers: see '
               'docs/performance.md.');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'relay_findings');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'relay_exit_error', NULL, '1.4.0');
 
 -- ---- sql/install/retention/clock.sql
 
@@ -1064,12 +1015,6 @@ CALL outbox.declare_reason('clock_jumped', 'warning', found_by => 'outbox.clock_
     section => 'Clock jumped', meaning => 'the system''s clock was set within the last hour',
     remedy => 'Check the system''s clock and its time source. The warning ends when the clock is set back, or after '
               'an hour.');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{clock_spans, clock_readings, clock_history, record_clock, add_clock_spans, steady_time, stamps_since, clock_findings}'::name[]);
-
--- ---- sql/install/retention/dumps.sql
-
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{awaited_dumps, running_dumps, dump_trouble, await_dumps, dump_findings}'::name[]);
 
 -- ---- sql/install/retention/stream_checks.sql
 
@@ -1081,8 +1026,6 @@ BEGIN
         FROM outbox.stream_mark m, outbox.stream_is_unchecked(m.stream) u (unchecked)
         WHERE u.unchecked IS NOT FALSE AND NOT m.absent;
 END $$;
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{stream_is_unchecked, unchecked_streams, check_trouble}'::name[]), '1.4.0';
 
 -- ---- sql/install/retention/ranges.sql
 
@@ -1110,13 +1053,6 @@ CALL outbox.declare_reason('retention_held_up', 'warning', found_by => 'outbox.r
     remedy => 'End the sessions that use the range, or resolve its dead letters and blocked aggregates. To list the '
               'ranges, run SELECT * FROM outbox.ranges();');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'ranges');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{range_keeps_dead, range_keeps, range_has_expired, range_figures, range_survey,
-             retention_cutoffs}'::name[]);
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{lock_trouble, range_trouble}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{retention_findings, replay_trouble}'::name[]), '1.3.0';
 
 -- ---- sql/install/retention/purge.sql
 
@@ -1136,7 +1072,6 @@ CALL outbox.fix_settings('outbox.purge');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'purges');
 INSERT INTO outbox.privileges VALUES ('reader', 'SELECT', 'purges', NULL, '1.3.0');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'purge');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'run_cleaner');
 
 -- ---- sql/install/retention/archive.sql
 
@@ -1161,10 +1096,6 @@ CALL outbox.declare_reason('archive_failing', 'warning', found_by => 'outbox.arc
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'archive_files',
     '{range, file, first_position, last_position, first_time, last_time, events, text_bytes, file_bytes, sha256, archived_at, removed_at}');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'verify_archive');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{archives, archive_troubles, range_changes, archive_plan, archive_trouble}'::name[]);
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'archive_findings', NULL, '1.3.0');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_archive', NULL, '1.4.0');
 
 -- ---- sql/install/replay/jobs.sql
 
@@ -1210,8 +1141,6 @@ CALL outbox.declare_reason('replay_stopped', 'warning', found_by => 'outbox.repl
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{replays, replay_progress}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{replay_cancel, replay_resume}'::name[]);
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'without_source_text', NULL, '1.2.0');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{replay_job, tell_replayers, require_replay}'::name[]);
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'replay_findings', NULL, '1.3.0');
 
 -- ---- sql/install/replay/filters.sql
 
@@ -1243,7 +1172,6 @@ BEGIN
             HINT = format('Use the filter "%s". See docs/subjects.md.', advice);
     END IF;
 END $$;
-INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{encoded_filter, check_filter}'::name[]), '1.1.0';
 
 -- ---- sql/install/replay/replay.sql
 
@@ -1332,11 +1260,8 @@ END $$;
 CALL outbox.fix_settings('outbox.replay_for');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'replay');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'removed_between', '1.1.0');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{subject_matches, subject_of, replay_query, replay_survey, check_replay, is_nats_url,
-             is_clickhouse_url, positions_between, report_removed, replay_for}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-VALUES ('reader', 'SELECT', 'sent_payloads', '1.3.0'), ('owner', 'ALL', 'report_unarchived', '1.3.0');
+VALUES ('reader', 'SELECT', 'sent_payloads', '1.3.0');
 
 -- ---- sql/install/verify/stream_losses.sql
 
@@ -1401,13 +1326,6 @@ CALL outbox.declare_reason('stream_lost_events', 'critical', found_by => 'outbox
     remedy => 'SELECT * FROM outbox.verify(repair => true); -- First prepare the readers, see docs/recovery.md. '
               'With several servers or sidecars, repair on one at a time.');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('monitor', 'SELECT', 'stream_losses', '1.1.0'), ('operator', 'EXECUTE', 'forget_loss', '1.1.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{stream_mark, stream_loss, load_mark, save_mark, loss_trouble, cover_losses, close_losses, stream_loss_findings}'::name[]), '1.1.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{former_marks, absence_losses, former_streams, end_absence, removed_events}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{stream_first_look, log_is_in_use}'::name[]), '1.4.0';
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'release_remedy', NULL, '1.5.0');
 
 -- ---- sql/install/verify/verify.sql
 
@@ -1444,8 +1362,6 @@ COMMENT ON COLUMN outbox.verify_findings.repaired IS 'whether this run has sent 
 COMMENT ON COLUMN outbox.verify_findings.batch_id IS 'the run, see outbox.verify_runs';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'verify', '1.1.0'), ('monitor', 'SELECT', 'verify_runs', '1.1.0'), ('monitor', 'SELECT', 'verify_findings', '1.1.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{verify_finding, verify_begin, verify_in_worker, check_verify}'::name[]), '1.1.0';
 
 -- ---- sql/install/capture/locks.sql
 
@@ -1499,7 +1415,6 @@ BEGIN
         PERFORM outbox.rule_write(waiting.trigger, waiting.id, waiting.definition);
     END LOOP;
 END $$;
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'capture_columns', NULL, '1.3.0');
 CREATE OR REPLACE FUNCTION outbox.rule_save_for(caller oid, kind text, target regclass, name text, settings jsonb)
 RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -1588,29 +1503,14 @@ SELECT 'public', 'SELECT', unnest('{capture_settings_id_seq, guard_settings_id_s
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'producer', 'EXECUTE', unnest('{capture_truncate, guard_truncate}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'rule_definition', NULL, '1.2.0');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{capture_settings, guard_settings, rule_triggers, rules, rule_is_defined, rule_tables,
-             rule_enable, rule_write, rule_carry, rule_complete, rule_follow_trigger,
-             rule_drop_triggers, rule_remove, rule_virtual_column, rule_save_for}'::name[]);
 
 -- ---- sql/install/capture/follow_ddl.sql
 
 ALTER EVENT TRIGGER outbox_follow_ddl  -- The update runs this again.
     ENABLE ALWAYS;
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{rule_rename_column, follow_ddl}'::name[]);
-
--- ---- sql/install/capture/conditions.sql
-
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{is_unconfined, confine_condition, unconfined_conditions, confine_conditions}'::name[]);
-
--- ---- sql/install/capture/projections.sql
-
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'projection_is_closed', NULL, '1.4.0');
 
 -- ---- sql/install/capture/shared_types.sql
 
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'shared_types', NULL, '1.7.0');
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'shared_type_notice', NULL, '1.6.0');
 
 -- ---- sql/install/capture/capture.sql
@@ -1690,8 +1590,6 @@ SELECT 'producer', 'EXECUTE',
              backfill_check, backfill_enqueue, backfill_is_running, backfill_lock, backfill_queue,
              backfill_require_owner, backfill_room, backfill_row, backfill_save, backfill_start}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'backfill_is_running', NULL, '1.2.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{backfill_job, backfill_lock_for, backfill_save_for}'::name[]), '1.2.0';
 
 -- ---- sql/install/capture/backfill_progress.sql
 
@@ -1876,37 +1774,20 @@ CALL outbox.declare_reason('capture_broken', 'critical', found_by => 'outbox.rul
 CALL outbox.declare_reason('guard_broken', 'warning', found_by => 'outbox.rule_findings',
     section => 'Captured table changed', meaning => 'a guard no longer checks its table',
     remedy => 'See outbox.lint().');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_rules');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'rule_findings');
-
--- ---- sql/install/capture/lint.sql
-
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_projections', NULL, '1.4.0');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_captures', NULL, '1.7.0');
 
 -- ---- sql/install/capture/uncorrected.sql
 
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'capture_check_copy', NULL, '1.5.0');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_copies', NULL, '1.4.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-       unnest('{uncorrected_captures, after_triggers, copy_hazards, capture_check_copy_for}'::name[]), '1.5.0';
 
 -- ---- sql/install/capture/user_code.sql
 
 CALL outbox.fix_settings('outbox.capture_code');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-       unnest('{capture_code, json_casts, capture_functions, own_search_path, lint_search_paths}'::name[]), '1.5.0';
 
 -- ---- sql/install/capture/taken_names.sql
 
 CALL outbox.declare_reason('capture_outdated', 'warning', found_by => 'outbox.taken_name_findings',
     section => 'Captured column or table replaced',
     meaning => 'another column or table has taken a name that a capture read', remedy => 'See outbox.lint().');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{capture_reads, capture_leave_name, capture_rename_column, capture_rename_table,
-                                taken_names, warn_of_taken_name, taken_name_findings}'::name[]), '1.5.0';
 
 -- ---- sql/update/conditions.sql
 
@@ -1944,8 +1825,6 @@ END $$;
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{inbox_accept, inbox_accept_many, inbox_accept_version, inbox_set_version}'::name[]);
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'inbox_forget');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{inbox, inbox_version, inbox_consumer, note_inbox, check_inbox_arguments}'::name[]);
 
 -- ---- sql/install/consume/inbox_retention.sql
 
@@ -1960,7 +1839,6 @@ COMMENT ON COLUMN outbox.inbox_consumers.replay_range IS 'how far back the produ
 COMMENT ON COLUMN outbox.inbox_consumers.warning IS 'why the retention is too short';
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'inbox_configure');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'inbox_consumers'), ('monitor', 'EXECUTE', 'inbox_default_retention'), ('monitor', 'EXECUTE', 'inbox_warning');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{inbox_sweep, inbox_sweep_plan}'::name[]);
 
 -- ---- sql/install/consume/tables.sql
 
@@ -1977,9 +1855,6 @@ COMMENT ON COLUMN outbox.message.published_at IS 'when the stream stored the mes
 COMMENT ON COLUMN outbox.message.attempt IS 'the number of this attempt, from 1';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'SELECT', unnest('{subscription_id_seq, parked_message_id_seq}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{subscription, subscription_position, subscription_failure, parked_message,
-             tell_consumers, subscription_changed, subscription_loss}'::name[]);
 
 -- ---- sql/install/queue/tables.sql
 
@@ -2002,10 +1877,6 @@ CALL outbox.copy_comments('outbox.queued_message', 'outbox.queued_ahead');
 COMMENT ON COLUMN outbox.queued_ahead.event_id IS 'the id of the message''s event';
 CALL outbox.copy_comments('outbox.queued_message', 'outbox.queued_counts');
 COMMENT ON COLUMN outbox.queued_counts.count IS 'the number of these messages';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{queue, queue_room, queued_message, queued_parked, queued_failing, queued_ahead,
-             queued_counts}'::name[]), '1.6.0';
 
 -- ---- sql/install/consume/views.sql
 
@@ -2129,44 +2000,30 @@ INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'operator', 'EXECUTE',
     unnest('{managed_subscriptions, pause_subscription, resume_subscription}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{check_subscription, check_handler_role, checked_handler, owns_subscription, inbox_of, check_order,
-             may_act_as, own_subscription, own_subscriptions, subscribe_stream, subscribe_for,
-             unsubscribe_for, pause_subscription_for, resume_subscription_for}'::name[]);
 
 -- ---- sql/install/consume/alter.sql
 
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'alter_subscription', NULL, '1.2.0');
-INSERT INTO outbox.privileges
-SELECT 'owner', 'ALL', unnest('{carry_inbox, check_policies, alter_subscription_for}'::name[]);
 
 -- ---- sql/install/consume/take_over.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('consumer', 'EXECUTE', 'take_over_consumer', '1.4.0'), ('operator', 'EXECUTE', 'take_over_consumer', '1.4.0');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{subscription_claim, take_over_consumer_for}'::name[]);
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'left_consumer', NULL, '1.7.0');
 
 -- ---- sql/install/consume/rewind.sql
 
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'rewind_subscription', NULL, '1.4.0');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{check_inbox_to_rewind, check_streams_to_rewind, check_session_to_rewind,
-             rewind_positions, rewind_subscription_for}'::name[]);
 
 -- ---- sql/install/consume/partitions.sql
 
 CALL outbox.fix_settings('outbox.subscribe_partitions_for');
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('consumer', 'EXECUTE', 'subscribe_partitions', '1.1.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{routed_streams, streams_to_subscribe, check_room_for_partitions, partition_filter, subscribe_partitions_for, partition_findings}'::name[]), '1.1.0';
 
 -- ---- sql/install/consume/parked.sql
 
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE', unnest('{retry_parked, discard_parked}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'operator', 'EXECUTE', unnest('{retry_parked, discard_parked}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{retry_parked_for, discard_parked_for}'::name[]);
 
 -- ---- sql/install/consume/missed.sql
 
@@ -2178,24 +2035,11 @@ CALL outbox.declare_reason('messages_in_doubt', 'warning', found_by => 'outbox.l
     remedy => 'Send the messages again, unless a repair has done so, and then clear the record.');
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'forget_missed', NULL, '1.1.0');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'forget_missed', NULL, '1.2.0');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{forget_missed_for, loss_findings}'::name[]);
 
 -- ---- sql/install/consume/handled_by.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('reader', 'EXECUTE', 'handled_by', '1.2.0'), ('operator', 'EXECUTE', 'handled_by', '1.2.0');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{discarded_message, discard_messages}'::name[]);
-
--- ---- sql/install/consume/worker.sql
-
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{consumer_account, consumer_missed, consumer_failure}'::name[]);
-
--- ---- sql/install/consume/policies.sql
-
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{consumer_first_held, consumer_is_first, consumer_stored_at, consumer_store,
-             consumer_review, consumer_settle, consumer_next}'::name[]);
 
 -- ---- sql/install/consume/health.sql
 
@@ -2232,8 +2076,6 @@ CALL outbox.declare_reason('messages_parked', 'warning', found_by => 'outbox.sub
 CALL outbox.declare_reason('subscription_blocked', 'critical', found_by => 'outbox.blocked_subscription_findings',
     section => 'Too many messages fail', meaning => 'so many messages fail that a subscription takes no new ones',
     remedy => 'Repair the handler, or what it depends on. Its role sees the whole error in outbox.subscriptions.');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'subscription_findings', NULL, '1.3.0');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'blocked_subscription_findings', NULL, '1.4.0');
 
 -- ---- sql/install/consume/stream_consumers.sql
 
@@ -2259,66 +2101,21 @@ BEGIN
         ) known ON c.error = ''
         ORDER BY c.durable COLLATE "C";
 END $$;
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
-    ('monitor', 'EXECUTE', 'stream_consumers', '1.4.0'), ('owner', 'ALL', 'ask_for_consumers', '1.4.0');
-
--- ---- sql/install/queue/order.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{order_key, aggregate_order_key, queue_lock_key, queued_predecessor, queued_is_first,
-             check_queue_isolation, remove_queued, stop_handlers, empty_queue}'::name[]), '1.6.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'store_messages', '1.7.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'queued_is_too_new', '1.8.0');
-
--- ---- sql/install/queue/handle.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{own_queue, queue_is_testing, back_off, fail_queued, due_reads, lease_queued,
-             receive_for, take_for, give_back_for}'::name[]), '1.6.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{overdue_error, most_batch_bytes}'::name[]), '1.7.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{lapsed_error, taken_turns}'::name[]), '1.8.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('monitor', 'EXECUTE', 'stream_consumers', '1.4.0');
 
 -- ---- sql/install/queue/batches.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'consumer', 'EXECUTE', unnest('{receive_many, take_many}'::name[]), '1.7.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{lease_runs, receive_many_for, lock_runs, take_runs, take_many_for}'::name[]), '1.7.0';
 
 -- ---- sql/install/queue/snooze.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-VALUES ('consumer', 'EXECUTE', 'snooze_message', '1.8.0'), ('owner', 'ALL', 'snooze_message_for', '1.8.0'),
-       ('owner', 'ALL', 'snoozed_error', '1.8.0');
+VALUES ('consumer', 'EXECUTE', 'snooze_message', '1.8.0');
 
 -- ---- sql/install/queue/listen.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('consumer', 'EXECUTE', 'listen', '1.7.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{queue_channel, listener_lock_key, queue_has_listener, may_notify, wake_queue, filler_notifies,
-             listen_for}'::name[]), '1.7.0';
-
--- ---- sql/install/queue/fill.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{room_in_queue, fill_queue, put_message_for}'::name[]), '1.6.0';
-
--- ---- sql/install/queue/subscribe.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{queue_of, check_queue_options, check_queue_name, create_queue, change_queue_subject, change_queue,
-             subscribe_queue_for, refuse_queue, check_queue_is_empty, drop_queue}'::name[]), '1.6.0';
-
--- ---- sql/install/queue/manage.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{retry_queued, discard_queued, rewind_queue, erase_received_for}'::name[]), '1.6.0';
 
 -- ---- sql/install/queue/failing.sql
 
@@ -2336,8 +2133,7 @@ COMMENT ON COLUMN outbox.failing_messages.next_attempt_at IS
 CALL outbox.copy_comments('outbox.failing_messages', 'outbox.own_failing_messages');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('consumer', 'SELECT', 'own_failing_messages', '1.7.0'), ('reader', 'SELECT', 'failing_messages', '1.7.0'),
-       ('consumer', 'EXECUTE', 'park_message', '1.7.0'), ('operator', 'EXECUTE', 'park_message', '1.7.0'),
-       ('owner', 'ALL', 'park_message_for', '1.7.0');
+       ('consumer', 'EXECUTE', 'park_message', '1.7.0'), ('operator', 'EXECUTE', 'park_message', '1.7.0');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'failing_messages',
     '{id, stream, durable, stream_sequence, event_id, event_type, aggregate_type, aggregate_id, subject, published_at,
       attempts, error_code, last_error, parked_at, retry, next_attempt_at}', '1.7.0');
@@ -2358,10 +2154,6 @@ SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe_queue, receive, take, give_back, put_message, erase_received}'::name[]), '1.6.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('operator', 'EXECUTE', 'erase_received', '1.6.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{queue_hindrance, count_for_queue, check_queue_place, announce_queue}'::name[]), '1.6.0';
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'warn_of_unfilled_queues', NULL, '1.7.0');
 
 -- ---- sql/install/queue/health.sql
 
@@ -2371,32 +2163,14 @@ CALL outbox.declare_reason('queue_unattended', 'critical', found_by => 'outbox.q
 CALL outbox.declare_reason('queue_full', 'warning', found_by => 'outbox.queue_findings',
     section => 'Queue is full', meaning => 'a queue has max_waiting messages, so new ones stay in the stream',
     remedy => 'Start more handlers, or raise the queue''s max_waiting.');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{capped, queue_failure_findings, queue_handler_findings, queue_room_findings, queue_findings}'::name[]),
-    '1.6.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'taken_messages', '1.7.0');
 
 -- ---- sql/install/bridge/configuration.sql
 
 INSERT INTO outbox.privileges VALUES ('reader', 'EXECUTE', 'event_source', NULL, '1.3.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{bridge_saved, from_hex, restart_workers, bridge_configuration, bridge_configure,
-             bridge_take_mark}'::name[]), '1.3.0';
 
 -- ---- sql/install/bridge/outcomes.sql
 
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'bridge_is_saved', NULL, '1.3.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{bridge_event, bridge_outcomes, bridge_drop, bridge_restore}'::name[]), '1.3.0';
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'bridge_outcomes_of', NULL, '1.8.0');
-
--- ---- sql/install/bridge/runs.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{settled_runs, bridge_news, bridge_list_outcomes, bridge_note_reported}'::name[]),
-       '1.8.0';
 
 -- ---- sql/install/bridge/bridge.sql
 
@@ -2435,15 +2209,6 @@ CALL outbox.declare_reason('source_late', 'warning', found_by => 'outbox.bridge_
     remedy => 'Look for another reason in this list, and at the load of the source.');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('monitor', 'SELECT', 'bridge_status', '1.2.0'), ('operator', 'EXECUTE', 'forget_bridge_alarm', '1.2.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{bridge_source, check_conninfo, bridge_checked, bridge, unbridge, bridge_findings,
-             removed_bridge}'::name[]), '1.2.0';
-
--- ---- sql/install/bridge/lease.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{lease_state, require_lease, note_route_of_spare, bridge_withhold}'::name[]), '1.4.0';
 
 -- ---- sql/install/bridge/denial.sql
 
@@ -2459,38 +2224,14 @@ CALL outbox.declare_reason('sidecar_denied', 'critical', found_by => 'outbox.den
     section => 'Sidecar denied', meaning => 'NATS does not permit this sidecar to publish',
     remedy => 'Permit the NATS user to publish to the subjects of the events, or restart the sidecar with another '
               'login. The view outbox.stat_errors names a denied subject.');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{bridge_is_denied, denial_findings}'::name[]), '1.4.0';
-
--- ---- sql/install/bridge/worker.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{bridge_request, substitute_id, bridge_advance}'::name[]), '1.2.0'
-UNION ALL SELECT 'owner', 'ALL', unnest('{bridge_sidecar, bridge_report, bridge_other_id}'::name[]), '1.3.0';
 
 -- ---- sql/install/bridge/gaps.sql
 
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
-    ('reader', 'EXECUTE', 'check_takeovers', '1.4.0'),
-    ('owner', 'ALL', 'bridge_gap', '1.4.0'),
-    ('owner', 'ALL', 'bridge_record_gap', '1.4.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{check_own_turn, takeover_within, takeover_is_refused, report_takeover}'::name[]),
-       '1.8.0';
-
--- ---- sql/install/replay/takeovers.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{has_published, takeover_request, logged_copy, not_logged, takeover_counts,
-                                takeover_survey, survey_with_takeovers, ask_horizon, report_horizon,
-                                plan_takeovers, replay_needs_source}'::name[]), '1.8.0';
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'check_takeovers', '1.4.0');
 
 -- ---- sql/install/bridge/queues.sql
 
 CALL outbox.fix_settings('outbox.bridge_queue_request');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{bridge_copy_queues, bridge_queue_report, bridge_queue_request, bridge_queue_answer}'::name[]), '1.6.0';
 
 -- ---- sql/install/erase/erasures.sql
 
@@ -2505,49 +2246,15 @@ COMMENT ON COLUMN outbox.erasures.source_cut IS
 'the ids of the events that the source has yet to erase, or the position that a spare has learned from it';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('monitor', 'SELECT', 'erasures', '1.2.0');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'erased_from', NULL, '1.2.0');
-
--- ---- sql/install/erase/aggregate.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{erase_events, id_was_made_here, erase_proof,
-             percent_encoded, subject_hash, erase_judge, erase_parked}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{id_time, has_own_source}'::name[]), '1.3.0';
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'erase_proves', NULL, '1.6.0');
 
 -- ---- sql/install/erase/queues.sql
 
 CALL outbox.copy_comments('outbox.queued_message', 'outbox.queued_bare');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{queued_bare, erase_queued, erase_in_queue, erase_left_in_queues}'::name[]), '1.6.0';
-
--- ---- sql/install/erase/database.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{erase_record, erase_data, erase_step}'::name[]), '1.2.0';
-
--- ---- sql/install/erase/bridge.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{bridge_erasures, bridge_erased}'::name[]), '1.2.0'
-UNION ALL SELECT 'owner', 'ALL', unnest('{ask_source, erase_ask_source}'::name[]), '1.3.0'
-UNION ALL SELECT 'owner', 'ALL', 'bridge_erase_parked', '1.4.0';
-
--- ---- sql/install/erase/subscriptions.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{dismiss_subscriber, erase_replace_subscribers}'::name[]), '1.4.0';
 
 -- ---- sql/install/erase/erase.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('operator', 'EXECUTE', 'erase', '1.2.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{erase_in_worker, erase_commit, log_writers, erase_wait, check_erase, erase_stream,
-             erase_streams, erase_elsewhere, erase_stop_senders, erase_start}'::name[]), '1.2.0';
 
 -- ---- sql/install/log/reset.sql
 
@@ -2573,7 +2280,6 @@ BEGIN
     PERFORM outbox.tell_armed(), outbox.reset_stats();
 END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{producer, operator}'::text[]), 'EXECUTE', 'reset', '1.1.0';
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{resets, reset_begin, refuse_emptying, unused_id}'::name[]);
 
 -- ---- sql/install/enqueue/typed_ids.sql
 
@@ -2617,7 +2323,6 @@ CALL outbox.declare_reason('invalid_setting', 'critical', found_by => 'outbox.se
     section => 'Invalid setting', meaning => 'an outbox.* setting is invalid, so some work waits',
     remedy => 'Correct or remove the line, and reload the configuration. The server log says what is wrong with the '
               'value.');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{invalid_settings, setting_findings}'::name[]);
 
 -- ---- sql/install/monitor/workers.sql
 
@@ -2658,9 +2363,6 @@ CALL outbox.declare_reason('launcher_missing', 'critical', found_by => 'outbox.w
 CALL outbox.declare_reason('waits_for_worker', 'warning', found_by => 'outbox.worker_findings',
     section => 'No background worker free', meaning => 'a process waits for a background worker',
     remedy => 'Raise max_worker_processes, on standbys first, and restart; docs/workers.md says how many are needed.');
-INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'owner', 'ALL', unnest('{worker_waits, worker_findings}'::name[]), '1.1.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{launcher_runs, awaited_locks, lock_findings}'::name[]), '1.2.0';
 
 -- ---- sql/install/monitor/transactions.sql
 
@@ -2671,7 +2373,6 @@ CALL outbox.declare_reason('transaction_open', 'warning', found_by => 'outbox.tr
 CALL outbox.declare_reason('snapshot_held', 'warning', found_by => 'outbox.transaction_findings',
     section => 'Long transaction', meaning => 'a snapshot is older than 12 times outbox.lag_warning',
     remedy => 'End the transaction that holds the snapshot.');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'transaction_findings');
 
 -- ---- sql/install/monitor/standby.sql
 
@@ -2681,17 +2382,11 @@ CALL outbox.declare_reason('standby_absent', 'critical', found_by => 'outbox.sta
               'restart the primary: that publishes events that no standby has. If the standby is lost, have a '
               'superuser remove it from synchronous_standby_names and reload. That gives up durability: a failover '
               'can then lose events. If a failover tool manages that setting, change it only in the tool.');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{commits_are_stuck, standby_findings}'::name[]), '1.5.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'standby_warning', '1.8.0');
 
 -- ---- sql/install/monitor/trace.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT unnest('{monitor, reader}'::text[]), 'EXECUTE', 'trace', '1.4.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{may_select, trace_predecessor, trace_obstacles, trace_in_log, trace_for}'::name[]), '1.4.0';
 
 -- ---- sql/install/monitor/lint.sql
 
@@ -2701,15 +2396,6 @@ COMMENT ON COLUMN outbox.lint_functions.source IS 'its text without comments';
 CALL outbox.fix_settings('outbox.lint_for');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'lint');
 INSERT INTO outbox.privileges VALUES ('producer', 'EXECUTE', 'lint', NULL, '1.3.0');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lint_attributes, lint_for}'::name[]), NULL, '1.3.0';
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{lint_source, lint_functions, lint_tables, lint_code}'::name[]);
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'lint_periods', '1.2.0');
-
--- ---- sql/install/monitor/causes.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{causes_of, judge_findings}'::name[]), '1.5.0';
 
 -- ---- sql/install/monitor/health.sql
 
@@ -2765,8 +2451,6 @@ CALL outbox.declare_reason('check_failed', 'critical', found_by => NULL,
     remedy => 'Ask again in a new transaction. If the error lasts, correct what it names.');
 CALL outbox.fix_settings('outbox.health');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'health');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lag_limit, remedy_text, judge_finding}'::name[]);
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'version_findings', NULL, '1.5.0');
 
 -- ---- sql/install/monitor/report_figures.sql
 
@@ -2820,40 +2504,78 @@ BEGIN
         WHERE d.state IN ('r', 'b') OR d.state IS NULL AND outbox.settled_at(l.position) IS NULL;
 END $$;
 INSERT INTO outbox.privileges SELECT 'monitor', 'EXECUTE', unnest('{report_backlog, report_subjects, report_dead_letters, report_blocked}'::name[]);
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{report_pending, report_subject}'::name[]);
-
--- ---- sql/install/monitor/report_sections.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_state', '1.1.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_source', '1.2.0');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{html_text, html_number, html_duration, html_time, html_age, html_row, html_table,
-             html_section, html_name, html_error, html_health, html_tile, html_tiles, html_scale,
-             html_flow, html_latency, html_backlog, html_types, html_dead_letters, html_blocked,
-             html_relays, html_setting, html_settings}'::name[]);
-
--- ---- sql/install/monitor/report_queues.sql
-
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_subscriptions', '1.2.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{html_queue_tile, html_failure, html_messages}'::name[]), '1.8.0';
 
 -- ---- sql/install/monitor/report_page.sql
 
 CALL outbox.fix_settings('outbox.report_html_for');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'report_html');
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'report_html_for', '1.8.0');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{html_style, html_script, html_header}'::name[]);
-
--- ---- sql/install/access/rights.sql
-
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{only_owner_writes, lint_rights}'::name[]);
 
 -- ---- sql/install/access/grants.sql
 
+CREATE OR REPLACE VIEW outbox.grants AS
+SELECT r.rolname AS role, g.kind,
+       pg_catalog.array_agg(g.privilege || ' ON ' || g.object ORDER BY g.privilege, g.object) FILTER (WHERE NOT h.held) AS missing
+FROM pg_catalog.pg_roles r, outbox.privileges g, LATERAL (SELECT outbox.role_holds(r.oid, g.privilege, g.object, g.columns) AS held OFFSET 0) h
+WHERE g.kind <> 'public' AND NOT r.rolsuper
+GROUP BY r.rolname, g.kind
+-- Kinds have privileges in common: one of those doesn't make a role of each of them.
+HAVING pg_catalog.bool_or(h.held AND NOT EXISTS (
+    SELECT FROM outbox.privileges o
+    WHERE o.kind <> g.kind AND o.privilege = g.privilege AND o.object = g.object AND o.columns IS NOT DISTINCT FROM g.columns));
 COMMENT ON COLUMN outbox.grants.role IS 'the role';
 COMMENT ON COLUMN outbox.grants.kind IS 'producer, consumer, relay, reader, tenant, monitor, operator';
 COMMENT ON COLUMN outbox.grants.missing IS 'the privileges of this kind that the role lacks; null if it has all';
+CREATE OR REPLACE FUNCTION outbox.grant_new(after text) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    item record;
+BEGIN
+    LOCK TABLE outbox.privileges IN SHARE ROW EXCLUSIVE MODE;
+    -- A role that has only a part of a kind's privileges was not made by outbox.grant_kind(), and gets nothing.
+    FOR item IN
+        SELECT r.rolname, p.kind FROM pg_roles r, outbox.privileges p
+        WHERE p.kind <> 'public' AND NOT r.rolsuper AND string_to_array(p.since, '.')::integer[] <= string_to_array(after, '.')::integer[]
+        GROUP BY r.rolname, p.kind HAVING bool_and(outbox.role_holds(r.oid, p.privilege, p.object, p.columns) OR p.privilege = 'EXECUTE' AND EXISTS (
+            -- A later version may have added overloads, which the role can't have yet.
+            SELECT FROM pg_proc f, aclexplode(f.proacl) a WHERE f.pronamespace = 'outbox'::regnamespace AND f.proname = p.object AND a.grantee = r.oid))
+    LOOP
+        EXECUTE (SELECT string_agg(format('GRANT %s TO %I', g, item.rolname), '; ') FROM outbox.privileges_of(item.kind) g);
+    END LOOP;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.revoke_kind(role name, kind text) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    self oid := (SELECT r.oid FROM pg_roles r WHERE r.rolname = role);
+    other text;
+    others text[];
+    privilege text;
+BEGIN
+    PERFORM outbox.check_grantee(role);
+    LOCK TABLE outbox.privileges IN SHARE ROW EXCLUSIVE MODE;
+    -- Kinds have privileges in common: what another one needs stays.
+    others := ARRAY(
+        SELECT p.kind FROM outbox.privileges p
+        WHERE p.kind NOT IN (kind, 'public') AND NOT (kind = 'operator' AND p.kind = 'monitor')
+        GROUP BY p.kind HAVING bool_and(outbox.role_holds(self, p.privilege, p.object, p.columns)));
+    FOR privilege IN SELECT outbox.privileges_of(kind) LOOP
+        EXECUTE format('REVOKE %s FROM %I', privilege, role);
+    END LOOP;
+    FOREACH other IN ARRAY others LOOP
+        PERFORM outbox.grant_kind(role, other);
+    END LOOP;
+    IF kind = 'monitor' AND 'operator' = ANY (others) THEN
+        RAISE NOTICE USING MESSAGE = format('role "%s" stays a monitor, because it is an operator', role);
+    END IF;
+    IF NOT EXISTS (
+        SELECT FROM (SELECT p.proacl AS acl FROM pg_proc p WHERE p.pronamespace = 'outbox'::regnamespace
+                     UNION ALL SELECT c.relacl FROM pg_class c WHERE c.relnamespace = 'outbox'::regnamespace
+                     UNION ALL SELECT t.attacl FROM pg_attribute t JOIN pg_class c ON c.oid = t.attrelid WHERE c.relnamespace = 'outbox'::regnamespace) o,
+             aclexplode(o.acl) a
+        WHERE a.grantee = self) THEN
+        EXECUTE format('REVOKE USAGE ON SCHEMA outbox FROM %I', role);
+    END IF;
+END $$;
 DO $$
 DECLARE
     kind record;
@@ -2875,11 +2597,9 @@ BEGIN
             'permits a role ' || kind.meaning);
         EXECUTE pg_catalog.format('COMMENT ON FUNCTION outbox.revoke_%1$s(name) IS %2$L', kind.name,
             'undoes outbox.grant_' || kind.name || '(), and keeps the privileges that the role''s other kinds of access need');
-        INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'grant_' || kind.name), ('owner', 'ALL', 'revoke_' || kind.name);
     END LOOP;
 END $$;
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'grants'), ('monitor', 'EXECUTE', 'role_holds');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{privileges_of, check_grantee, grant_kind, grant_new, revoke_kind}'::name[]);
 
 -- ---- sql/install/access/tenants.sql
 
@@ -2893,7 +2613,6 @@ BEGIN
     END IF;
 END $$;
 CALL outbox.copy_comments('outbox.events', 'outbox.own_events');
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'follow_grants', '1.3.0');
 INSERT INTO outbox.privileges SELECT 'tenant', 'SELECT', unnest('{own_events, log, delivery, watermark}'::name[]);
 
 -- ---- sql/install/access/retired.sql
@@ -2953,8 +2672,6 @@ BEGIN
         EXECUTE pg_catalog.format('COMMENT ON FUNCTION outbox.%s IS %L',
             pg_catalog.regexp_replace(head, ' DEFAULT [^,)]+|[[:space:]]RETURNS .*', '', 'g'),
             'retired; the grants in a dump of an earlier version may name it');
-        INSERT INTO outbox.privileges SELECT 'owner', 'ALL', name
-        WHERE NOT EXISTS (SELECT FROM outbox.privileges p WHERE p.object = name);
     END LOOP;
 END $$;
 
@@ -3004,8 +2721,6 @@ COMMENT ON COLUMN outbox.health_reasons.meaning IS 'what the reason means';
 COMMENT ON COLUMN outbox.health_reasons.remedy IS 'what to do';
 COMMENT ON COLUMN outbox.health_reasons.section IS 'the section of docs/failures.md that explains it';
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'health_reasons');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'findings', NULL, '1.3.0');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'declared_reasons', NULL, '1.5.0');
 
 -- ---- sql/install/drop_helpers.sql
 

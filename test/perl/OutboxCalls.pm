@@ -105,7 +105,7 @@ sub all_calls
 SELECT concat_ws(E'\t', p.prokind, p.proname, p.provolatile <> 'v',
 	p.prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype) AND
 		(l.lanname = 'c' OR obj_description(p.oid) !~ '^part of' AND p.proname !~ '^adoption_'
-			AND EXISTS (SELECT FROM outbox.privileges g WHERE g.object = p.proname AND g.kind <> 'owner')),
+			AND EXISTS (SELECT FROM outbox.privileges g WHERE g.object = p.proname)),
 	p.pronargdefaults,
 	(SELECT string_agg(CASE a.mode WHEN 'v' THEN 'VARIADIC ' ELSE '' END || coalesce(a.name, '') || ':' || a.type::regtype, E'\t' ORDER BY a.n)
 	 FROM unnest(coalesce(p.proallargtypes, p.proargtypes::oid[]), p.proargnames, p.proargmodes) WITH ORDINALITY a (type, name, mode, n)

@@ -36,7 +36,7 @@ CREATE VIEW outbox.grants AS
 SELECT r.rolname AS role, g.kind,
        pg_catalog.array_agg(g.privilege || ' ON ' || g.object ORDER BY g.privilege, g.object) FILTER (WHERE NOT h.held) AS missing
 FROM pg_catalog.pg_roles r, outbox.privileges g, LATERAL (SELECT outbox.role_holds(r.oid, g.privilege, g.object, g.columns) AS held OFFSET 0) h
-WHERE g.kind NOT IN ('owner', 'public') AND NOT r.rolsuper
+WHERE g.kind <> 'public' AND NOT r.rolsuper
 GROUP BY r.rolname, g.kind
 -- Kinds have privileges in common: one of those doesn't make a role of each of them.
 HAVING pg_catalog.bool_or(h.held AND NOT EXISTS (
@@ -90,7 +90,7 @@ BEGIN
     -- A role that has only a part of a kind's privileges was not made by outbox.grant_kind(), and gets nothing.
     FOR item IN
         SELECT r.rolname, p.kind FROM pg_roles r, outbox.privileges p
-        WHERE p.kind NOT IN ('owner', 'public') AND NOT r.rolsuper AND string_to_array(p.since, '.')::integer[] <= string_to_array(after, '.')::integer[]
+        WHERE p.kind <> 'public' AND NOT r.rolsuper AND string_to_array(p.since, '.')::integer[] <= string_to_array(after, '.')::integer[]
         GROUP BY r.rolname, p.kind HAVING bool_and(outbox.role_holds(r.oid, p.privilege, p.object, p.columns) OR p.privilege = 'EXECUTE' AND EXISTS (
             -- A later version may have added overloads, which the role can't have yet.
             SELECT FROM pg_proc f, aclexplode(f.proacl) a WHERE f.pronamespace = 'outbox'::regnamespace AND f.proname = p.object AND a.grantee = r.oid))
@@ -115,7 +115,7 @@ BEGIN
     -- Kinds have privileges in common: what another one needs stays.
     others := ARRAY(
         SELECT p.kind FROM outbox.privileges p
-        WHERE p.kind NOT IN (kind, 'owner', 'public') AND NOT (kind = 'operator' AND p.kind = 'monitor')
+        WHERE p.kind NOT IN (kind, 'public') AND NOT (kind = 'operator' AND p.kind = 'monitor')
         GROUP BY p.kind HAVING bool_and(outbox.role_holds(self, p.privilege, p.object, p.columns)));
     FOR privilege IN SELECT outbox.privileges_of(kind) LOOP
         EXECUTE format('REVOKE %s FROM %I', privilege, role);
@@ -158,9 +158,7 @@ BEGIN
             'permits a role ' || kind.meaning);
         EXECUTE pg_catalog.format('COMMENT ON FUNCTION outbox.revoke_%1$s(name) IS %2$L', kind.name,
             'undoes outbox.grant_' || kind.name || '(), and keeps the privileges that the role''s other kinds of access need');
-        INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'grant_' || kind.name), ('owner', 'ALL', 'revoke_' || kind.name);
     END LOOP;
 END $$;
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'grants'), ('monitor', 'EXECUTE', 'role_holds');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{privileges_of, check_grantee, grant_kind, grant_new, revoke_kind}'::name[]);

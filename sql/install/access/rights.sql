@@ -53,5 +53,3 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
       AND (SELECT d.datdba FROM pg_database d WHERE d.datname = current_database()) NOT IN (TABLE superusers)
 $$;
 COMMENT ON FUNCTION outbox.lint_rights() IS 'part of outbox.lint(): where the code of one role can run with the rights of another';
-
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{only_owner_writes, lint_rights}'::name[]);

@@ -35,5 +35,4 @@ CREATE EVENT TRIGGER outbox_follow_grants ON ddl_command_end WHEN TAG IN ('GRANT
 ALTER EVENT TRIGGER outbox_follow_grants ENABLE ALWAYS;
 COMMENT ON EVENT TRIGGER outbox_follow_grants IS 'enables row-level security when a restore brings tenants';
 
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'follow_grants', '1.3.0');
 INSERT INTO outbox.privileges SELECT 'tenant', 'SELECT', unnest('{own_events, log, delivery, watermark}'::name[]);

@@ -203,7 +203,3 @@ CALL outbox.declare_reason('source_late', 'warning', found_by => 'outbox.bridge_
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('monitor', 'SELECT', 'bridge_status', '1.2.0'), ('operator', 'EXECUTE', 'forget_bridge_alarm', '1.2.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{bridge_source, check_conninfo, bridge_checked, bridge, unbridge, bridge_findings,
-             removed_bridge}'::name[]), '1.2.0';

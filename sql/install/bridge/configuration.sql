@@ -109,7 +109,3 @@ COMMENT ON FUNCTION outbox.bridge_take_mark IS
 'for the bridge''s worker: notes how far a stream has acknowledged the events of earlier sidecars';
 
 INSERT INTO outbox.privileges VALUES ('reader', 'EXECUTE', 'event_source', NULL, '1.3.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{bridge_saved, from_hex, restart_workers, bridge_configuration, bridge_configure,
-             bridge_take_mark}'::name[]), '1.3.0';

@@ -81,6 +81,3 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.bridge_withhold() IS
 'part of outbox.unbridge(): has the relays make dead letters of the source''s unfinished events';
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{lease_state, require_lease, note_route_of_spare, bridge_withhold}'::name[]), '1.4.0';

@@ -93,7 +93,3 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.bridge_queue_answer IS
 'for the worker of a source''s queue: reads an answer, and keeps the position that comes with a load';
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{bridge_copy_queues, bridge_queue_report, bridge_queue_request, bridge_queue_answer}'::name[]), '1.6.0';

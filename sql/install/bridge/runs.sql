@@ -100,7 +100,3 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.bridge_note_reported IS
 'part of outbox.bridge_advance(): notes that the source has recorded these outcomes';
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{settled_runs, bridge_news, bridge_list_outcomes, bridge_note_reported}'::name[]),
-       '1.8.0';

@@ -29,6 +29,3 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.confine_conditions() IS
 'makes the conditions of all captures run as their table''s owner, if outbox.lint() reports one that does not; returns the number of triggers changed';
-
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{is_unconfined, confine_condition, unconfined_conditions, confine_conditions}'::name[]);

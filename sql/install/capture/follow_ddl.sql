@@ -63,5 +63,3 @@ COMMENT ON EVENT TRIGGER outbox_follow_ddl IS 'makes captures and guards follow 
 CREATE EVENT TRIGGER outbox_follow_triggers ON ddl_command_end WHEN TAG IN ('CREATE TRIGGER') EXECUTE FUNCTION outbox.follow_ddl();
 ALTER EVENT TRIGGER outbox_follow_triggers ENABLE ALWAYS;
 COMMENT ON EVENT TRIGGER outbox_follow_triggers IS 'makes the condition of a new or restored capture run as the table''s owner';
-
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{rule_rename_column, follow_ddl}'::name[]);

@@ -53,6 +53,3 @@ BEGIN
       AND outbox.projection_names_aggregates(p.oid);
 END $$;
 COMMENT ON FUNCTION outbox.lint_captures() IS 'part of outbox.lint(): what outbox.capture() warns of';
-
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_projections', NULL, '1.4.0');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_captures', NULL, '1.7.0');

@@ -25,4 +25,3 @@ RETURNS boolean LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 COMMENT ON FUNCTION outbox.projection_is_closed(oid, oid) IS
 'whether a projection uses only its row and pg_catalog, so that no temporary object can reach it';
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'projection_is_closed', NULL, '1.4.0');

@@ -64,6 +64,5 @@ $$;
 COMMENT ON FUNCTION outbox.shared_types() IS
 'the tables that share an aggregate type with a table of the same name or a relative by inheritance, and one of those';
 
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'shared_types', NULL, '1.7.0');
 -- capture() runs as its caller, who may have only the single grants that an earlier release needed.
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'shared_type_notice', NULL, '1.6.0');

@@ -142,7 +142,3 @@ COMMENT ON FUNCTION outbox.taken_name_findings() IS 'outbox.taken_names(), for o
 CALL outbox.declare_reason('capture_outdated', 'warning', found_by => 'outbox.taken_name_findings',
     section => 'Captured column or table replaced',
     meaning => 'another column or table has taken a name that a capture read', remedy => 'See outbox.lint().');
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{capture_reads, capture_leave_name, capture_rename_column, capture_rename_table,
-                                taken_names, warn_of_taken_name, taken_name_findings}'::name[]), '1.5.0';

@@ -112,7 +112,3 @@ COMMENT ON FUNCTION outbox.capture_check_copy_for IS
 
 -- It is public, because a role may have got its privileges by hand under an earlier release.
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'capture_check_copy', NULL, '1.5.0');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_copies', NULL, '1.4.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-       unnest('{uncorrected_captures, after_triggers, copy_hazards, capture_check_copy_for}'::name[]), '1.5.0';

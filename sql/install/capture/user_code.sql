@@ -77,7 +77,3 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.lint_search_paths() IS
 'part of outbox.lint(): functions of captures that look among the writer''s temporary objects first';
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-       unnest('{capture_code, json_casts, capture_functions, own_search_path, lint_search_paths}'::name[]), '1.5.0';

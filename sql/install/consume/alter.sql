@@ -108,5 +108,3 @@ COMMENT ON FUNCTION outbox.alter_subscription IS
 An empty `subject` or `inbox` restores the default';
 
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'alter_subscription', NULL, '1.2.0');
-INSERT INTO outbox.privileges
-SELECT 'owner', 'ALL', unnest('{carry_inbox, check_policies, alter_subscription_for}'::name[]);

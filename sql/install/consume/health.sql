@@ -168,6 +168,3 @@ COMMENT ON FUNCTION outbox.blocked_subscription_findings() IS
 CALL outbox.declare_reason('subscription_blocked', 'critical', found_by => 'outbox.blocked_subscription_findings',
     section => 'Too many messages fail', meaning => 'so many messages fail that a subscription takes no new ones',
     remedy => 'Repair the handler, or what it depends on. Its role sees the whole error in outbox.subscriptions.');
-
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'subscription_findings', NULL, '1.3.0');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'blocked_subscription_findings', NULL, '1.4.0');

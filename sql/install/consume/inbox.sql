@@ -181,5 +181,3 @@ COMMENT ON FUNCTION outbox.inbox_forget(text) IS
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{inbox_accept, inbox_accept_many, inbox_accept_version, inbox_set_version}'::name[]);
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'inbox_forget');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{inbox, inbox_version, inbox_consumer, note_inbox, check_inbox_arguments}'::name[]);

@@ -112,4 +112,3 @@ COMMENT ON FUNCTION outbox.inbox_sweep_plan() IS 'the pages of outbox.inbox that
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'inbox_configure');
 -- The functions are called from within the view with the rights of whoever reads it.
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'inbox_consumers'), ('monitor', 'EXECUTE', 'inbox_default_retention'), ('monitor', 'EXECUTE', 'inbox_warning');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{inbox_sweep, inbox_sweep_plan}'::name[]);

@@ -143,5 +143,3 @@ END $$;
 COMMENT ON FUNCTION outbox.partition_findings() IS 'subscriptions that have not followed a change of partitions, for outbox.health()';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('consumer', 'EXECUTE', 'subscribe_partitions', '1.1.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{routed_streams, streams_to_subscribe, check_room_for_partitions, partition_filter, subscribe_partitions_for, partition_findings}'::name[]), '1.1.0';

@@ -171,7 +171,3 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.consumer_next IS
 'for a subscription''s worker: the next message to retry, when it is due, and whether any aggregate is held';
-
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{consumer_first_held, consumer_is_first, consumer_stored_at, consumer_store,
-             consumer_review, consumer_settle, consumer_next}'::name[]);

@@ -142,6 +142,3 @@ the subscription''s inbox entries and its stored or parked messages. Call it bef
 same transaction';
 
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'rewind_subscription', NULL, '1.4.0');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{check_inbox_to_rewind, check_streams_to_rewind, check_session_to_rewind,
-             rewind_positions, rewind_subscription_for}'::name[]);

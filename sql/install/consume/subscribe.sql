@@ -305,7 +305,3 @@ INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'operator', 'EXECUTE',
     unnest('{managed_subscriptions, pause_subscription, resume_subscription}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{check_subscription, check_handler_role, checked_handler, owns_subscription, inbox_of, check_order,
-             may_act_as, own_subscription, own_subscriptions, subscribe_stream, subscribe_for,
-             unsubscribe_for, pause_subscription_for, resume_subscription_for}'::name[]);

@@ -155,6 +155,3 @@ ALTER TABLE outbox.subscription ENABLE ALWAYS TRIGGER outbox_loaded;
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'SELECT', unnest('{subscription_id_seq, parked_message_id_seq}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{subscription, subscription_position, subscription_failure, parked_message,
-             tell_consumers, subscription_changed, subscription_loss}'::name[]);

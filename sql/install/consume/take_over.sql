@@ -41,5 +41,3 @@ It applies only to the next connection of the subscription';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('consumer', 'EXECUTE', 'take_over_consumer', '1.4.0'), ('operator', 'EXECUTE', 'take_over_consumer', '1.4.0');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{subscription_claim, take_over_consumer_for}'::name[]);
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'left_consumer', NULL, '1.7.0');

@@ -41,6 +41,3 @@ BEGIN ATOMIC
 END;
 COMMENT ON FUNCTION outbox.consumer_failure IS
 'for a subscription''s worker: records the failure of a message that stays in memory';
-
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{consumer_account, consumer_missed, consumer_failure}'::name[]);

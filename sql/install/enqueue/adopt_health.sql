@@ -123,7 +123,3 @@ CALL outbox.declare_reason('adoption_outdated', 'warning', found_by => 'outbox.a
     section => 'Adopted table changed',
     meaning => 'an adopted table was replaced, or a column has a type that may not fit',
     remedy => 'Adopt the table again.');
-
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'adoption_findings', NULL, '1.3.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{adoption_survives, adoption_column_findings, adoption_name_findings}'::name[]), '1.6.0';

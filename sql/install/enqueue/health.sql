@@ -35,6 +35,3 @@ CALL outbox.declare_reason('max_pending_reached', 'critical', found_by => 'outbo
 CALL outbox.declare_reason('enqueue_refused', 'critical', found_by => 'outbox.refusal_findings',
     section => 'Log with triggers', meaning => 'enqueueing fails because the log has triggers or row-level security',
     remedy => 'Remove the triggers and row-level security from the log.');
-
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_log');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'refusal_findings', NULL, '1.3.0');

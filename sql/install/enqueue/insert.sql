@@ -28,4 +28,3 @@ CREATE TRIGGER insert_enqueues INSTEAD OF INSERT ON outbox.inserted_events FOR E
 CREATE TRIGGER refuse INSTEAD OF UPDATE OR DELETE ON outbox.inserted_events FOR EACH ROW EXECUTE FUNCTION outbox.events_refuse();
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'producer', unnest('{SELECT, INSERT}'::text[]), 'inserted_events', '1.1.0';
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{events_insert, events_refuse}'::name[]);

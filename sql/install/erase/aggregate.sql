@@ -185,11 +185,3 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 COMMENT ON FUNCTION outbox.erase_parked(jsonb) IS
 'part of outbox.erase(): the messages that subscriptions have set aside, and that may be the aggregate''s';
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{erase_events, id_was_made_here, erase_proof,
-             percent_encoded, subject_hash, erase_judge, erase_parked}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{id_time, has_own_source}'::name[]), '1.3.0';
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'erase_proves', NULL, '1.6.0');

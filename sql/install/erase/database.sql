@@ -74,6 +74,3 @@ BEGIN
     RETURN '{}';
 END $$;
 COMMENT ON FUNCTION outbox.erase_step(jsonb) IS 'part of outbox.erase(): one transaction of its worker';
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{erase_record, erase_data, erase_step}'::name[]), '1.2.0';

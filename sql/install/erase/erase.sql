@@ -308,7 +308,3 @@ structured body';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('operator', 'EXECUTE', 'erase', '1.2.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{erase_in_worker, erase_commit, log_writers, erase_wait, check_erase, erase_stream,
-             erase_streams, erase_elsewhere, erase_stop_senders, erase_start}'::name[]), '1.2.0';

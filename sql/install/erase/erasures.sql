@@ -59,4 +59,3 @@ COMMENT ON FUNCTION outbox.erased_from(text) IS
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('monitor', 'SELECT', 'erasures', '1.2.0');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'erased_from', NULL, '1.2.0');

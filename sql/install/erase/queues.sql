@@ -63,6 +63,3 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan =
 $$;
 COMMENT ON FUNCTION outbox.erase_left_in_queues(jsonb) IS
 'part of outbox.erase(): how many stored messages of the aggregate remain; null if that is unknown';
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{queued_bare, erase_queued, erase_in_queue, erase_left_in_queues}'::name[]), '1.6.0';

@@ -31,6 +31,3 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.erase_replace_subscribers() IS
 'part of outbox.erase(): replaces the workers of subscriptions, and returns how many may still have messages';
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{dismiss_subscriber, erase_replace_subscribers}'::name[]), '1.4.0';

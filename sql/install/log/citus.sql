@@ -112,5 +112,3 @@ CALL outbox.declare_reason('citus_not_atomic', 'critical', found_by => 'outbox.c
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{citus_tables, citus_refuse}'::name[]), '1.2.0';
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{use_citus, citus_is_used, citus_commit_in_two_phases, citus_findings}'::name[]);

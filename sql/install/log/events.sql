@@ -103,7 +103,6 @@ BEGIN ATOMIC
 END;
 COMMENT ON FUNCTION outbox.history(text, text) IS 'returns the events of one aggregate in order, using an index';
 
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'find_position');
 INSERT INTO outbox.privileges VALUES ('producer', 'INSERT', 'events');
 INSERT INTO outbox.privileges VALUES ('reader', 'SELECT', 'events'), ('reader', 'EXECUTE', 'history');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'position_of'), ('reader', 'EXECUTE', 'position_of');
@@ -113,4 +112,3 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'events',
       dataschema, aggregate_version, publish_state, published_at, attempts, next_attempt_at, last_error, agg_key}');
 -- Called from within outbox.events with the rights of whoever reads the view; they show numbers and times only.
 INSERT INTO outbox.privileges SELECT 'public', 'EXECUTE', unnest('{in_flight_positions, settled_at, aggregate_hash, aggregate_keys}'::name[]);
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'positions_in');

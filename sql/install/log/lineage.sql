@@ -182,8 +182,3 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.report_undated_copy IS
 'part of outbox.replay(): warns of events that the original may have published after an earlier version made this copy';
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{lineage, own_name, archived_until, record_name, parted_lineage, database_of_file,
-                                record_earlier_lineage, branch_lineage, current_lineage,
-                                report_undated_copy}'::name[]), '1.4.0';

@@ -69,5 +69,3 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.position_gaps(bigint, bigint) IS
 'the stretches of at least 100,000 positions without an event, which estimates of the backlog leave out';
-
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{current_origin, origin, jump_target, position_gaps}'::name[]);

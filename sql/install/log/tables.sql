@@ -173,6 +173,5 @@ SELECT pg_catalog.pg_extension_config_dump('outbox.ring', '');
 SELECT pg_catalog.pg_extension_config_dump('outbox.delivery', '');
 SELECT pg_catalog.pg_extension_config_dump('outbox.watermark', '');
 
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{id_key, id_key_changed, ledger, ring}'::name[]);
 -- pg_dump reads every sequence that belongs into a dump, even with --schema-only.
 INSERT INTO outbox.privileges VALUES ('public', 'SELECT', 'position', NULL, '1.2.0');

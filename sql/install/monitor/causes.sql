@@ -81,6 +81,3 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.judge_findings(jsonb) IS
 'part of outbox.health(): completes and sorts the findings, and gives each consequence the remedy of its cause';
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{causes_of, judge_findings}'::name[]), '1.5.0';

@@ -184,7 +184,3 @@ info). A monitor sees all findings, and a producer sees those on its own tables'
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'lint');
 INSERT INTO outbox.privileges VALUES ('producer', 'EXECUTE', 'lint', NULL, '1.3.0');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{lint_attributes, lint_for}'::name[]), NULL, '1.3.0';
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{lint_source, lint_functions, lint_tables, lint_code}'::name[]);
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'lint_periods', '1.2.0');

@@ -51,5 +51,3 @@ COMMENT ON FUNCTION outbox.declared_reasons() IS 'part of outbox.health(): the r
 COMMENT ON FUNCTION outbox.findings() IS 'part of outbox.health(): the problems that all subsystems find';
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'health_reasons');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'findings', NULL, '1.3.0');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'declared_reasons', NULL, '1.5.0');

@@ -171,5 +171,3 @@ COMMENT ON FUNCTION outbox.report_html() IS
 'returns the state of this database''s outbox as one HTML page of bounded size. The page contains no payloads, and secrets are masked. See docs/monitoring.md';
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'report_html');
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'report_html_for', '1.8.0');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{html_style, html_script, html_header}'::name[]);

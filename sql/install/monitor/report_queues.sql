@@ -99,7 +99,3 @@ BEGIN ATOMIC
     FROM (SELECT '{Consumer,Aggregate type,Id,Event type,#Attempts,State,@Next attempt,Event id,Error}'::text[] AS l) x;
 END;
 COMMENT ON FUNCTION outbox.html_messages IS 'messages that have failed or are snoozed; null if there are none';
-
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_subscriptions', '1.2.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{html_queue_tile, html_failure, html_messages}'::name[]), '1.8.0';

@@ -292,7 +292,6 @@ CREATE FUNCTION outbox.html_state(state text) RETURNS text LANGUAGE sql STABLE S
 RETURN format('<b class="pill %s">%s</b>', CASE WHEN state IN ('active', 'idle') THEN 'ok' WHEN state IN ('starting', 'paused', 'waiting', 'unknown') THEN 'warning' ELSE 'critical' END,
               outbox.html_text(state));
 COMMENT ON FUNCTION outbox.html_state(text) IS 'the state of a relay or a stream';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_state', '1.1.0');
 
 CREATE FUNCTION outbox.html_relays() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
 BEGIN ATOMIC
@@ -329,7 +328,6 @@ BEGIN ATOMIC
     FROM outbox.bridge_status b, (SELECT '{State,@Last contact,#Lag,#Read,#Refused,Last error}'::text[] AS l) x;
 END;
 COMMENT ON FUNCTION outbox.html_source() IS 'the section on a sidecar''s source; null if there is none';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'html_source', '1.2.0');
 
 -- A report is passed on: what logs in stays here, and so do the paths of files.
 CREATE FUNCTION outbox.html_setting(name text, value text) RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
@@ -353,9 +351,3 @@ BEGIN ATOMIC
     FROM (SELECT '{Setting,Value,Default,From,Meaning}'::text[] AS l) x;
 END;
 COMMENT ON FUNCTION outbox.html_settings() IS 'settings of this session''s database that differ from their defaults';
-
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{html_text, html_number, html_duration, html_time, html_age, html_row, html_table,
-             html_section, html_name, html_error, html_health, html_tile, html_tiles, html_scale,
-             html_flow, html_latency, html_backlog, html_types, html_dead_letters, html_blocked,
-             html_relays, html_setting, html_settings}'::name[]);

@@ -83,7 +83,3 @@ RETURN CASE WHEN pg_catalog.current_setting('synchronous_standby_names') = '' TH
                  'that publishes events that no standby has. ' END;
 COMMENT ON FUNCTION outbox.standby_warning() IS
 'what comes before a remedy that ends a session; empty if the server has no synchronous standby';
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{commits_are_stuck, standby_findings}'::name[]), '1.5.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'standby_warning', '1.8.0');

@@ -139,6 +139,3 @@ and does not ask NATS';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT unnest('{monitor, reader}'::text[]), 'EXECUTE', 'trace', '1.4.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{may_select, trace_predecessor, trace_obstacles, trace_in_log, trace_for}'::name[]), '1.4.0';

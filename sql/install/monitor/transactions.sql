@@ -53,5 +53,3 @@ CALL outbox.declare_reason('transaction_open', 'warning', found_by => 'outbox.tr
 CALL outbox.declare_reason('snapshot_held', 'warning', found_by => 'outbox.transaction_findings',
     section => 'Long transaction', meaning => 'a snapshot is older than 12 times outbox.lag_warning',
     remedy => 'End the transaction that holds the snapshot.');
-
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'transaction_findings');

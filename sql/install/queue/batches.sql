@@ -167,5 +167,3 @@ leaving out an earlier message of their aggregates';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'consumer', 'EXECUTE', unnest('{receive_many, take_many}'::name[]), '1.7.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{lease_runs, receive_many_for, lock_runs, take_runs, take_many_for}'::name[]), '1.7.0';

@@ -84,8 +84,7 @@ it did. It never waits for a handler';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('consumer', 'SELECT', 'own_failing_messages', '1.7.0'), ('reader', 'SELECT', 'failing_messages', '1.7.0'),
-       ('consumer', 'EXECUTE', 'park_message', '1.7.0'), ('operator', 'EXECUTE', 'park_message', '1.7.0'),
-       ('owner', 'ALL', 'park_message_for', '1.7.0');
+       ('consumer', 'EXECUTE', 'park_message', '1.7.0'), ('operator', 'EXECUTE', 'park_message', '1.7.0');
 -- All but headers, payload and data.
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'failing_messages',
     '{id, stream, durable, stream_sequence, event_id, event_type, aggregate_type, aggregate_id, subject, published_at,

@@ -93,6 +93,3 @@ BEGIN
     RETURN CASE outbox.fill_queue(q.id, ARRAY[m], m.published_at) WHEN 1 THEN m.event_id END;
 END $$;
 COMMENT ON FUNCTION outbox.put_message_for IS 'what outbox.put_message() does, for a caller whose rights it checks';
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{room_in_queue, fill_queue, put_message_for}'::name[]), '1.6.0';

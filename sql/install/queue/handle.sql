@@ -326,12 +326,3 @@ BEGIN
     RETURN true;
 END $$;
 COMMENT ON FUNCTION outbox.give_back_for IS 'what outbox.give_back() does, for a caller whose rights it checks';
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{own_queue, queue_is_testing, back_off, fail_queued, due_reads, lease_queued,
-             receive_for, take_for, give_back_for}'::name[]), '1.6.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{overdue_error, most_batch_bytes}'::name[]), '1.7.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{lapsed_error, taken_turns}'::name[]), '1.8.0';

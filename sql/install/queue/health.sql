@@ -164,9 +164,3 @@ CALL outbox.declare_reason('queue_unattended', 'critical', found_by => 'outbox.q
 CALL outbox.declare_reason('queue_full', 'warning', found_by => 'outbox.queue_findings',
     section => 'Queue is full', meaning => 'a queue has max_waiting messages, so new ones stay in the stream',
     remedy => 'Start more handlers, or raise the queue''s max_waiting.');
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{capped, queue_failure_findings, queue_handler_findings, queue_room_findings, queue_findings}'::name[]),
-    '1.6.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'taken_messages', '1.7.0');

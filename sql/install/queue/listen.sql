@@ -73,7 +73,3 @@ COMMENT ON FUNCTION outbox.listen IS
 Call it every 10 seconds, on a connection that does nothing else';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('consumer', 'EXECUTE', 'listen', '1.7.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{queue_channel, listener_lock_key, queue_has_listener, may_notify, wake_queue, filler_notifies,
-             listen_for}'::name[]), '1.7.0';

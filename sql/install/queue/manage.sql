@@ -97,6 +97,3 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.erase_received_for IS
 'what outbox.erase_received() does, for a caller whose rights it checks';
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{retry_queued, discard_queued, rewind_queue, erase_received_for}'::name[]), '1.6.0';

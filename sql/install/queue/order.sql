@@ -219,10 +219,3 @@ LANGUAGE sql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
     DELETE FROM outbox.queued_message m WHERE m.queue = $1;
 $$;
 COMMENT ON FUNCTION outbox.empty_queue IS 'removes all messages of a queue';
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{order_key, aggregate_order_key, queue_lock_key, queued_predecessor, queued_is_first,
-             check_queue_isolation, remove_queued, stop_handlers, empty_queue}'::name[]), '1.6.0';
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'store_messages', '1.7.0');
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('owner', 'ALL', 'queued_is_too_new', '1.8.0');

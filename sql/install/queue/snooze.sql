@@ -37,5 +37,4 @@ COMMENT ON FUNCTION outbox.snooze_message IS
 if the message was handled or parked meanwhile, or if another attempt has begun';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-VALUES ('consumer', 'EXECUTE', 'snooze_message', '1.8.0'), ('owner', 'ALL', 'snooze_message_for', '1.8.0'),
-       ('owner', 'ALL', 'snoozed_error', '1.8.0');
+VALUES ('consumer', 'EXECUTE', 'snooze_message', '1.8.0');

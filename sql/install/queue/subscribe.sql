@@ -213,8 +213,3 @@ BEGIN
     DELETE FROM outbox.queue q WHERE q.id = queue;
 END $$;
 COMMENT ON FUNCTION outbox.drop_queue IS 'part of outbox.unsubscribe(): removes a queue, but not its subscriptions';
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{queue_of, check_queue_options, check_queue_name, create_queue, change_queue_subject, change_queue,
-             subscribe_queue_for, refuse_queue, check_queue_is_empty, drop_queue}'::name[]), '1.6.0';

@@ -112,8 +112,3 @@ GROUP BY c.subscription;
 COMMENT ON VIEW outbox.queued_counts IS 'how many messages each subscription has stored that are not parked';
 CALL outbox.copy_comments('outbox.queued_message', 'outbox.queued_counts');
 COMMENT ON COLUMN outbox.queued_counts.count IS 'the number of these messages';
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL',
-    unnest('{queue, queue_room, queued_message, queued_parked, queued_failing, queued_ahead,
-             queued_counts}'::name[]), '1.6.0';

@@ -14,5 +14,3 @@ CALL outbox.declare_reason('events_deduplicated', 'warning', found_by => 'outbox
               'and new ids would repeat their effects. Otherwise give each event its own event_id, and enqueue the '
               'missing events again. They then arrive after later ones. '
               'To end this warning, run SELECT outbox.reset_stats();');
-
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'duplicate_findings');

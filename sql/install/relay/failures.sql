@@ -95,4 +95,3 @@ CALL outbox.declare_reason('dead_letters', 'warning', found_by => 'outbox.failur
     remedy => 'Repair the cause and redrive the events, or discard them.');
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'trouble');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{last_failure, failure_findings}'::name[]);

@@ -73,4 +73,3 @@ CALL outbox.declare_reason('paused', 'warning', found_by => 'outbox.pause_findin
 
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'pauses');
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{pause, resume}'::name[]);
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'pause_findings', NULL, '1.3.0');

@@ -201,5 +201,3 @@ CALL outbox.declare_reason('replay_stopped', 'warning', found_by => 'outbox.repl
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{replays, replay_progress}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{replay_cancel, replay_resume}'::name[]);
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'without_source_text', NULL, '1.2.0');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{replay_job, tell_replayers, require_replay}'::name[]);
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'replay_findings', NULL, '1.3.0');

@@ -216,8 +216,3 @@ BEGIN
                    WHERE j.position_reached < j.takeover_position AND j.state IN ('queued', 'running'));
 END $$;
 COMMENT ON FUNCTION outbox.replay_needs_source IS 'for the bridge''s worker: whether trimming should wait for a replay';
-
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'owner', 'ALL', unnest('{has_published, takeover_request, logged_copy, not_logged, takeover_counts,
-                                takeover_survey, survey_with_takeovers, ask_horizon, report_horizon,
-                                plan_takeovers, replay_needs_source}'::name[]), '1.8.0';

@@ -140,7 +140,3 @@ COMMENT ON FUNCTION outbox.lint_archive() IS 'part of outbox.lint(): an archive 
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'archive_files',
     '{range, file, first_position, last_position, first_time, last_time, events, text_bytes, file_bytes, sha256, archived_at, removed_at}');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'verify_archive');
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL',
-    unnest('{archives, archive_troubles, range_changes, archive_plan, archive_trouble}'::name[]);
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'archive_findings', NULL, '1.3.0');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'lint_archive', NULL, '1.4.0');

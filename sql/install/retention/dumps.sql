@@ -44,5 +44,3 @@ BEGIN
         FROM outbox.awaited_dumps d, LATERAL pg_stat_get_activity(d.pid) a WHERE a.xact_start = d.started ORDER BY d.started LIMIT 1;
 END $$;
 COMMENT ON FUNCTION outbox.dump_findings() IS 'the dump that retention waits for, for outbox.health()';
-
-INSERT INTO outbox.privileges SELECT 'owner', 'ALL', unnest('{awaited_dumps, running_dumps, dump_trouble, await_dumps, dump_findings}'::name[]);

@@ -114,4 +114,3 @@ CALL outbox.fix_settings('outbox.purge');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'purges');
 INSERT INTO outbox.privileges VALUES ('reader', 'SELECT', 'purges', NULL, '1.3.0');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'purge');
-INSERT INTO outbox.privileges VALUES ('owner', 'ALL', 'run_cleaner');

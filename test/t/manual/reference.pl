@@ -39,7 +39,7 @@ SKIP:
 }
 
 my $kit_page = page_text('docs/reference/kit.md');
-my %internal = map { $_ => 1 } split(/\n/, sql(q{SELECT object FROM outbox.privileges}));
+my %internal = map { $_ => 1 } split(/\n/, sql(q{SELECT proname FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace}));
 delete @internal{ map { split } page_text('sql/public.list') =~ /^[a-z].*/mg };
 my @granted = grep { !$internal{$_} } split(/\n/, sql_in('kit', q{
 	SELECT object FROM outbox.privileges WHERE privilege = 'EXECUTE' AND object !~ '^source_'

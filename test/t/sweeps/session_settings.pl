@@ -159,12 +159,12 @@ WITH arguments AS (
 SELECT DISTINCT format('SELECT outbox.%I(%s)', p.proname,
     (SELECT string_agg(concat(a.label, a.value), ', ' ORDER BY a.nr) FROM arguments a
      WHERE a.oid = p.oid AND (a.required OR a.name IN ('timeout', 'wait', 'dry_run') OR a.name = ANY (v.optional) OR v.optional IS NULL)))
-FROM pg_proc p JOIN outbox.privileges g ON g.object = p.proname AND g.kind <> 'owner',
+FROM pg_proc p JOIN outbox.privileges g ON g.object = p.proname,
      (VALUES ('{}'::text[]), ('{subject, target_prefix}'), (NULL)) v (optional)
 WHERE p.pronamespace = 'outbox'::regnamespace AND p.prokind = 'f' AND p.prorettype <> 'trigger'::regtype
   AND p.proname NOT IN ('reset', 'reset_stats', 'claim')
 UNION
-SELECT format('SELECT v FROM outbox.%I v', c.relname) FROM pg_class c JOIN outbox.privileges g ON g.object = c.relname AND g.kind <> 'owner'
+SELECT format('SELECT v FROM outbox.%I v', c.relname) FROM pg_class c JOIN outbox.privileges g ON g.object = c.relname
 WHERE c.relnamespace = 'outbox'::regnamespace AND c.relkind = 'v'
 ORDER BY 1
 SQL

@@ -292,6 +292,7 @@ sql_in('dumped', 'GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA outbox TO has_all');
 is(sql_in('dumped', 'SELECT outbox.library_version()'), $release, 'this is the release');
 $stored_query = stored_query('dumped');
 %stored = map { $_ => sql_in($_, $stored_query) } qw(in_place dumped upgraded);
+# Releases before 2.0.0 also list what is only for the owner.
 my $privileges = 'SELECT DISTINCT kind, privilege, object, columns FROM outbox.privileges WHERE kind <> \'owner\'';
 my $released_privileges = sql_in('dumped', "$privileges ORDER BY 1, 2, 3");
 my @public = slurp_file("$ENV{OUTBOX_RELEASES}/$release/docs/reference.md") =~ /(?:^### outbox\.|<a id="outbox)(\w+)/mg;
