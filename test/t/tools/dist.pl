@@ -1,5 +1,5 @@
 # "make dist" writes the archives, the kit and their checksums from the last commit, and names the toolchains that are
-# missing or fail. test/t/dotnet/make_dist.pl runs it with the real ones.
+# missing or fail. Building one library keeps the others. test/t/dotnet/make_dist.pl runs it with the real toolchains.
 
 use strict;
 use warnings;
@@ -31,14 +31,24 @@ foreach my $name (qw(awk bash cat cp dirname env git grep gzip make mkdir mktemp
 }
 
 # Returns whether it has succeeded, its output, and its messages.
-sub make_dist
+sub run_bare
 {
-	my ($folder) = @_;
-	my @command = ('env', '-i', "PATH=$work/bin", "TMPDIR=$work", "GIT_CEILING_DIRECTORIES=$work",
-		qw(make --silent -C), $folder, 'dist');
+	my @command = ('env', '-i', "PATH=$work/bin", "TMPDIR=$work", "GIT_CEILING_DIRECTORIES=$work", @_);
 	my $succeeded = IPC::Run::run(\@command, '<', \'', '>', \my $out, '2>', \my $messages);
 
 	return ($succeeded, $out, $messages);
+}
+
+sub make_dist { return run_bare(qw(make --silent -C), $_[0], 'dist') }
+
+sub dist_of { return run_bare("$clone/scripts/dist", @_) }
+
+# Returns the files that SHA256SUMS is right for.
+sub with_checksum
+{
+	my ($checked) = run_command([ 'env', '-C', "$clone/dist", qw(LC_ALL=C sha256sum --check SHA256SUMS) ]);
+
+	return [ sort map { s/: OK$//r } split(/\n/, $checked) ];
 }
 
 sub written { return [ sort grep { $_ ne 'SHA256SUMS' } map { basename($_) } glob("$clone/dist/*") ] }
@@ -47,6 +57,7 @@ sub mock
 {
 	my ($name, $script) = @_;
 
+	unlink("$work/bin/$name");
 	append_to_file("$work/bin/$name", "#!/bin/sh\n$script\n");
 	chmod(oct('755'), "$work/bin/$name") or die "chmod: $!";
 	return;
@@ -54,7 +65,7 @@ sub mock
 
 # ---------------------------------------------------------- without toolchains
 
-new_repository($clone);
+new_repository($clone, map { "clients/$_/tasks" } qw(dotnet python typescript));
 mkdir("$clone/dist") or die "mkdir: $!";
 append_to_file("$clone/dist/outbox-0.0.1.zip", 'of an earlier version');
 
@@ -68,16 +79,14 @@ ok($succeeded, 'it needs no toolchain and no PostgreSQL') or diag($messages);
 like($messages, qr/\A.*dotnet.*\.NET.*\n.*python.*pip.*\n.*typescript.*npm.*\n\z/, 'it names what each library needs');
 is_deeply(written(), \@always, "dist/ has only the archives and the kit, with the commit's version");
 ok(slurp_file("$clone/dist/outbox-source.sql") eq slurp_file(kit_file()), 'the kit is the one that is installed');
-ok(slurp_file("$clone/$_") eq slurp_file("$clone/dist/$_"), "$_ is also where 1.6.0 wrote it") foreach @archives;
+is_deeply([ glob("$clone/outbox-*") ], [], 'nothing is written outside of dist/');
 
 unzip("$clone/dist/outbox-$version.zip" => \my $zipped, Name => "outbox-$version/outbox.control");
 system_or_bail(qw(tar -xf), "$clone/dist/outbox-$version.tar.gz", '-C', $work);
 is($zipped, $control, "the zip file has the commit's files");
 is(slurp_file("$work/outbox-$version/outbox.control"), $control, '... and so has the tar file');
 
-my ($checked) = run_command([ 'env', '-C', "$clone/dist", qw(LC_ALL=C sha256sum --check SHA256SUMS) ]);
-
-is_deeply([ sort split(/\n/, $checked) ], [ map { "$_: OK" } @always ], 'each file has its checksum');
+is_deeply(with_checksum(), \@always, 'each file has its checksum');
 is($out, slurp_file("$clone/dist/SHA256SUMS"), '... which is also printed');
 is((run_command([ 'git', '-C', $clone, qw(status --short) ]))[0], " M outbox.control\n?? sql/source/99-draft.sql",
 	'git ignores all that was written');
@@ -97,5 +106,48 @@ is($again, $out, 'a second run writes the same bytes');
 ($succeeded, undef, $messages) = make_dist("$work/outbox-$version");
 ok(!$succeeded, 'an unpacked archive is refused');
 like($messages, qr/git clone/, '... with the remedy');
+
+# --------------------------------------------------------- one library at a time
+
+# These mocks write a file into the folder that follows an option.
+my %option_of = (dotnet => '--output', npm => '--pack-destination', python3 => '--wheel-dir');
+
+foreach my $name (keys %option_of)
+{
+	mock($name => qq{[ "\$1" != --list-sdks ] || echo 10.0.100
+		while [ \$# -gt 0 ]; do [ "\$1" != $option_of{$name} ] || echo \$\$ >"\$2/by-$name"; shift; done});
+}
+
+sub libraries { return join(' ', grep { /^by-/ } @{ written() }) }
+
+dist_of('python');
+is(libraries(), 'by-python3', 'a name chooses one library');
+my $wheel = slurp_file("$clone/dist/by-python3");
+
+dist_of('typescript');
+(undef, undef, $messages) = dist_of('dotnet');
+is(libraries(), 'by-dotnet by-npm by-python3', 'the next names keep the earlier libraries');
+is(slurp_file("$clone/dist/by-python3"), $wheel, '... as they were');
+like($messages, qr/python is kept.*\n.*typescript is kept/, '... and say so');
+is_deeply(with_checksum(), written(), '... and each file has its checksum');
+
+mock(npm => 'exit 1');
+dist_of('typescript');
+is(libraries(), 'by-dotnet by-python3', 'a build that fails leaves no earlier package of its own');
+
+append_to_file("$clone/dist/by-dotnet", 'damage');
+dist_of('python');
+is(libraries(), 'by-python3', 'a package that has changed is removed, and gets no new checksum');
+isnt(slurp_file("$clone/dist/by-python3"), $wheel, 'a library that is named is built again');
+
+commit_all($clone);
+dist_of('dotnet');
+is_deeply(written(), [qw(by-dotnet outbox-99.0.0.tar.gz outbox-99.0.0.zip outbox-source.sql)],
+	'a new version keeps no file of the old one');
+
+($succeeded, undef, $messages) = dist_of('cobol');
+ok(!$succeeded, 'an unknown name is refused');
+like($messages, qr/dotnet python typescript/, '... with the known ones');
+is(libraries(), 'by-dotnet', '... and removes nothing');
 
 done_testing();
