@@ -41,24 +41,23 @@ jobs:
         with:
           fetch-depth: 0
           persist-credentials: false
-      # The tests get docker-compose and actionlint with it, and the matrix gets PostgreSQL 16.
+      # The tests get docker-compose, actionlint, Python and Node.js with it, and the matrix gets PostgreSQL 16.
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      # Without the SDK, the tests of .NET would skip. The other jobs test in systems of their own, which lack it.
+      # Without the SDK, .ci/run would leave .NET out. The other jobs test in systems of their own, which lack it.
       - if: matrix.postgres == 15
         uses: actions/setup-dotnet@v5
         with:
           dotnet-version: 10.0.x
-      # This is the oldest one that the TypeScript library promises. The tests get a newer one for their tools.
-      - if: matrix.part == 'rest'
-        uses: actions/setup-node@v5
-        with:
-          node-version: 20
       # Naming the shell turns pipefail on.
       - run: ${{ matrix.command }} | tee "$RUNNER_TEMP/tests.log"
         shell: bash
+      # .ci/run passes without .NET where NuGet does not answer, but this workflow must test it.
+      - name: Check that no client was left out
+        run: |
+          ! grep '^CI has left out ' "$RUNNER_TEMP/tests.log"
       # Debian unstable moves on to each new major version.
       - name: Check which PostgreSQL was tested
         run: grep '^PostgreSQL ${{ matrix.postgres }}\.' "$RUNNER_TEMP/tests.log"

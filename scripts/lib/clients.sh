@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# For scripts/test: which clients a run needs, builds and leaves out. clients/README.md describes their tasks.
+# For scripts/test and .ci/run: which clients a run needs, builds and leaves out. clients/README.md has their tasks.
 
 # OUTBOX_TEST_WITHOUT names clients, or npm.
 IFS=', ' read -r -a LEFT_OUT <<<"${OUTBOX_TEST_WITHOUT:-}"

@@ -98,11 +98,15 @@ like($workflow, qr/image: debian:12\n.*- run: \$\{\{ matrix\.command /s, 'runs i
 like($workflow, qr{install .*\bgit\n.*actions/checkout.*fetch-depth: 0}s, 'with the history');
 like($workflow, qr/^ +options: .*--privileged/m, 'and with the right to mount');
 
-# Without the SDK, the tests of .NET skip, and the job stays green.
+# Without the SDK, .ci/run leaves the tests of .NET out, and passes.
 my ($sdk) = page_text('scripts/dotnet.sh') =~ /needs the \.NET (\d+) SDK/ or die 'scripts/dotnet.sh names no SDK';
 
 like($workflow, qr{actions/setup-dotnet.*dotnet-version: $sdk\.0\.x\n.*matrix\.command}s, 'it installs the .NET SDK');
 like($workflow, qr/apt-get install .*\bcurl\b.*\blibicu\d+/, 'and what a bare Debian lacks for that');
+
+my ($note) = $workflow =~ /! grep '\^([^']+)'/ or die 'the workflow does not look for a client that was left out';
+
+like(page_text('.ci/run'), qr/"\Q$note\E/, 'it fails if .ci/run has left a client out');
 
 my @parts = page_text('.ci/run') =~ /^\t\t(\w+)\)$/mg or die '.ci/run names no parts';
 my ($oldest, $newest) = page_text('README.md') =~ /PostgreSQL (\d+) to (\d+)/ or die 'the README names no versions';
