@@ -20,7 +20,7 @@ sub add_file
 	return;
 }
 
-find({ no_chdir => 1, wanted => \&add_file }, "$root/examples", "$root/docs/man");
+find({ no_chdir => 1, wanted => \&add_file }, "$root/examples", glob("$root/clients/*/examples"), "$root/docs/man");
 
 # Passes if the function finds nothing in any file. It gets the text in $_, and the name as its argument.
 sub nowhere
