@@ -63,7 +63,8 @@ foreach my $case (
 	my ($code, $out) = ci();
 
 	is($code, 0, "with $name, CI passes");
-	like($out, qr/^(?:without \(dotnet\)\n){3}.*left out .*dotnet.*$reason.*\n\z/m, '... and ends with what it left out');
+	like($out, qr/^(?:without \(dotnet\)\n){3}.*left out .*dotnet.*$reason.*\n\z/m,
+		'... and ends with what it left out');
 }
 is_deeply([ ci('short') ], [ 0, "without ()\n" ], 'the short run needs no client');
 
