@@ -172,29 +172,22 @@ function ofPostgres() {
 const replicaUrl = changeUrl(extensionUrl, { pathname: 'bare' })
 
 function ofDrizzle() {
-	it('Drizzle: seals version 0.33', t => {
-		const connect = (url: string) => {
-			const pool = new pg.Pool({ connectionString: url })
-			const write = (tx: unknown, name: string) =>
-				(tx as NodePgDatabase).execute(sql`INSERT INTO effects (name) VALUES (${name})`)
+	it('Drizzle: refuses version 0.33', () => {
+		const db = oldDrizzle(new pg.Pool({ connectionString: extensionUrl }))
 
-			return { ...onPool(pool), adapter: drizzleAdapter(oldDrizzle(pool) as never), write }
-		}
-
-		return staysSealed(t, connect, (f, tx) => f.send(tx, 'COMMIT'))
+		assert.throws(() => drizzleAdapter(db as never), /drizzle-orm 0\.34 or newer/)
 	})
 
-	it('Drizzle: warns once of a driver that it cannot seal, and works with it', async t => {
-		const single = new pg.Client(extensionUrl)
-		const adapter = drizzleAdapter(oldDrizzle(single) as never)
+	it('Drizzle: warns once of a database that it cannot seal, and works with it', async t => {
+		const db = drizzle(extensionUrl)
+		const adapter = drizzleAdapter({ transaction: db.transaction.bind(db) })
 		const f = await Fixture.begin(t, extensionUrl, url => ({ ...clients.pg(url), adapter }))
 
-		await single.connect()
-		t.after(() => single.end())
+		t.after(() => db.$client.end())
 		await f.put('a/placed')
 		assert.equal(await f.outbox.drain(f.queue, { placed() {} }), 1)
 		await f.outbox.drain(f.queue, {})
-		assert.deepEqual(f.log.map(line => line.includes('needs a pg.Pool')), [true])
+		assert.deepEqual(f.log.map(line => line.includes('cannot guard')), [true])
 	})
 
 	it('Drizzle: seals withReplicas(), and uses only the primary', t => {
