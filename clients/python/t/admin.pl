@@ -1,5 +1,5 @@
 # The page for Django's admin passes its tests, which are in clients/python/tests/admin: with the oldest Django on the
-# extension, and with the newest on the kit. Its actions also pass on the kit of release 1.7.0.
+# extension, and with the newest on the kit.
 # OUTBOX_SHOTS names a folder for the browser's screenshots.
 
 use strict;
@@ -7,7 +7,6 @@ use warnings;
 
 use IPC::Run;
 use OutboxPython;
-use OutboxRelease;
 use OutboxSource;
 use OutboxTest;
 use PostgreSQL::Test::Utils ();
@@ -33,17 +32,10 @@ CREATE ROLE auditor LOGIN;
 CREATE ROLE stranger LOGIN;
 CREATE DATABASE extension;
 CREATE DATABASE kit OWNER owner;
-CREATE DATABASE old_kit OWNER owner;
 SQL
 $node->safe_psql('extension', 'CREATE EXTENSION IF NOT EXISTS outbox');
 run_kit($node, 'kit');
 my @runs = ([ $oldest, 'extension', 'kit' ], [ $newest, 'kit', 'extension' ]);
-SKIP:
-{
-	skip 'no build of the releases: that needs the history', 1 if !$ENV{OUTBOX_RELEASES};
-	source_sql($node, 'owner', release_kit('1.7.0'), 'old_kit');
-	push @runs, [ $newest, 'old_kit', 'extension', qw(test_actions.py test_rights.py) ];
-}
 $node->safe_psql($_->[1], <<'SQL') foreach @runs;
 GRANT CREATE ON SCHEMA public TO app;
 SELECT outbox.grant_consumer('app'), outbox.grant_operator('on_call');
@@ -53,14 +45,14 @@ SQL
 
 foreach my $run (@runs)
 {
-	my ($bin, $database, $other, @files) = @$run;
+	my ($bin, $database, $other) = @$run;
 	my @pytest = ("$bin/python", qw(-m pytest -q -rs -p no:cacheprovider), split(' ', $ENV{PYTEST_ARGUMENTS} // ''));
 	my $out = '';
 
 	local @ENV{qw(PGHOST PGPORT PGDATABASE OTHER_DATABASE)} = ('127.0.0.1', $node->port, $database, $other);
 	local $ENV{CHROMIUM} = $chromium // '';
 	push @pytest, '--basetemp', PostgreSQL::Test::Utils::tempdir('pytest') . '/tmp';
-	my @command = ('env', '-C', python_library() . '/tests/admin', @pytest, @files);
+	my @command = ('env', '-C', python_library() . '/tests/admin', @pytest);
 
 	ok(IPC::Run::run(\@command, '<', \'', '>', \$out, '2>&1'), "pytest passes on the $database, in $bin")
 	  ? note($out)

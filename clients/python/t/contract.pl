@@ -14,12 +14,13 @@ needs_contract_servers();
 
 my ($oldest) = python_bins();
 my @command = ("$oldest/python", python_library() . '/tests/contract/program.py');
-my %released_commands =
-  map { $_ => [ 'env', "PYTHONPATH=$ENV{OUTBOX_RELEASES}/$_/clients/python/src", @command ] } '1.7.0', newest_release();
+my $release = newest_release();
+my @released_command = ('env', "PYTHONPATH=$ENV{OUTBOX_RELEASES}/$release/clients/python/src", @command);
 
 check_contract(
 	clients => [qw(psycopg psycopg_async asyncpg sqlalchemy sqlalchemy_async django)],
 	batch_lease_seconds => 60,
+	needs_version => '1.8.0',
 	command => \@command,
-	released_commands => \%released_commands);
+	released_commands => { $release => \@released_command });
 done_testing();

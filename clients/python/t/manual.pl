@@ -1,5 +1,5 @@
 # The code and the commands of docs/python.md lead to a handled event, as printed, and its test passes without NATS.
-# The page of 1.7.0 runs too, because programs for a release must keep working.
+# The last release's page runs too, because its programs must keep working.
 # install.pl covers the ways to install, and recipes.pl the recipes.
 
 use strict;
@@ -10,7 +10,7 @@ use File::Path qw(make_path);
 use IPC::Run;
 use OutboxDocs;
 use OutboxPython;
-use OutboxRelease qw(released_blocks);
+use OutboxRelease qw(newest_release released_blocks);
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
@@ -219,7 +219,7 @@ sub check_tests
 
 my %blocks_of = (
 	'the page' => [ blocks('docs/python.md') ],
-	'the page of 1.7.0' => [ released_blocks('1.7.0', 'docs/python.md') ]);
+	'the released page' => [ released_blocks(newest_release(), 'docs/python.md') ]);
 
 sql('CREATE EXTENSION IF NOT EXISTS outbox; CREATE ROLE app LOGIN CREATEDB; GRANT CREATE ON SCHEMA public TO app');
 foreach my $page (sort keys %blocks_of)

@@ -176,7 +176,7 @@ def test_a_worker_without_a_grant_logs_advice_and_goes_on(project):
     project.put("1")
     with project.start(*PG_OUTBOX, "handlers:billing", PGUSER=role) as process:
         assert "has started" in process.stdout.readline()
-        assert "grant_consumer()" in process.stdout.readline()
+        assert f"grant_consumer('{role}')" in process.stdout.readline()
         project.connection.execute("SELECT outbox.grant_consumer(%s)", [role])
         project.connection.execute("SELECT outbox.subscribe_queue('OUTBOX', %s, %s)", [project.queue, role])
         assert "began 1\n" in process.stdout
@@ -187,6 +187,13 @@ def test_a_worker_under_gevent_says_what_to_do(project):
     pytest.importorskip("gevent")
     _, output = project.run("-m", "gevent.monkey", "--module", "pg_outbox", "handlers:billing", "--until-idle")
     assert output.count("without gevent") == 1
+
+
+def test_an_old_psycopg_is_refused(project):
+    project.write("old_psycopg", "import psycopg\ndel psycopg.capabilities\nfrom handlers import billing")
+    project.put("1")
+    code, output = project.run(*PG_OUTBOX, "old_psycopg:billing", "--until-idle")
+    assert (code, "psycopg 3.2.4" in output, project.attempts()) == (1, True, [0])
 
 
 def test_django_finds_the_handlers_of_each_application(project):
@@ -223,7 +230,7 @@ def test_the_probes_tell_a_living_worker_from_a_ready_one(project, command):
     project.connection.execute(f"CREATE ROLE {role} LOGIN")
     with project.start(*command, f"--probe-address=127.0.0.1:{port}", PGUSER=role) as process:
         try:
-            assert any("grant_consumer()" in line for line in process.stdout)
+            assert any(f"grant_consumer('{role}')" in line for line in process.stdout)
             with socket.create_connection(("127.0.0.1", port)) as silent:
                 silent.sendall(b"GET /liv")
                 assert [status_of(port, path) for path in ("/livez", "/readyz", "/")] == [200, 503, 404]
@@ -248,6 +255,26 @@ def test_a_worker_whose_handlers_are_all_busy_is_alive_and_ready(project):
         busy.terminate()
         busy.communicate()
     assert statuses == [200, 200]
+
+
+def test_the_probes_drop_bad_requests_without_a_complaint(project):
+    port = free_port()
+    address = "127.0.0.1", port
+    with project.start(*PG_OUTBOX, "handlers:billing", f"--probe-address=127.0.0.1:{port}") as process:
+        try:
+            assert "has started" in process.stdout.readline()
+            socket.create_connection(address).close()
+            for request in b"GET /" + b"x" * 9000, b"GET /liv":
+                with socket.create_connection(address, timeout=60) as client:
+                    client.sendall(request)
+                    assert client.recv(1) == b""
+            with socket.create_connection(address):
+                assert status_of(port, "/livez") == 200
+                process.terminate()
+                output = process.stdout.read()
+        finally:
+            process.kill()
+    assert (output.count("\n"), "has stopped" in output) == (1, True), output
 
 
 def test_a_probe_address_that_cannot_be_used_gets_one_line_and_consumes_nothing(project):

@@ -13,7 +13,7 @@ import psycopg
 import pydantic
 import pytest
 
-from pg_outbox import Event, Park, RetryAfter, Snooze, Worker
+from pg_outbox import Event, Park, RetryAfter, Snooze
 from pg_outbox._worker import deadlocks
 from pg_outbox.psycopg import AsyncQueue, Queue
 
@@ -205,28 +205,6 @@ def test_deliver_raises_a_snooze(shop):
         with pytest.raises(Snooze):
             snoozing(shop, 0).deliver(connection, "order", 1, "placed", {})
         assert connection.execute("TABLE effects").fetchall() == []
-
-
-async def test_a_running_worker_notices_that_it_may_record_a_snooze(shop, caplog):
-    role, function = f"r{shop.queue}", "FUNCTION outbox.snooze_message"
-    shop.connection.execute(f"CREATE ROLE {role} LOGIN; GRANT ALL ON effects TO {role}")
-    shop.connection.execute("SELECT outbox.grant_consumer(%s)", [role])
-    shop.connection.execute("SELECT outbox.subscribe_queue('OUTBOX', %s, %s)", [shop.queue, role])
-    shop.connection.execute(f"REVOKE EXECUTE ON {function} FROM {role}")
-    waiting = """
-        SELECT FROM outbox.queued_message m JOIN outbox.queue q ON q.id = m.queue
-        WHERE q.name = %s AND attempts = 0 AND due_at > now() + '50 min'"""
-
-    async def snooze(aggregate_id, count):
-        shop.put(aggregate_id)
-        while shop.connection.execute(waiting, [shop.queue]).rowcount < count:  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
-
-    async with asyncio.timeout(60), Worker(snoozing(shop, 3600, lambda: psycopg.connect(user=role))):
-        await snooze("before", 1)
-        shop.connection.execute(f"GRANT EXECUTE ON {function} TO {role}")
-        await snooze("after", 2)
-    assert (snoozed(shop), [each for each in caplog.records if each.name == "pg_outbox"]) == (["after"], [])
 
 
 def test_equally_exact_handlers_and_other_sizes_are_refused(shop):

@@ -155,13 +155,3 @@ async def test_a_worker_with_another_role_has_its_own_listener(shop, other_shop)
     async with sleeper(shop), sleeper(other_shop, partial(psycopg.connect, user=role)):
         await eventually(lambda: listeners_of(shop) and listeners_of(other_shop))
         assert listeners_of(shop) != listeners_of(other_shop)
-
-
-async def test_a_worker_with_an_old_psycopg_says_once_that_it_only_polls(shop, caplog, monkeypatch):
-    """Before psycopg 3.2, notifies() has no timeout."""
-    monkeypatch.setattr(psycopg.Connection, "notifies", lambda connection: iter([]))
-    async with Worker(sleeper(shop).queue):
-        await eventually(lambda: "psycopg 3.2.4" in caplog.text)
-        await check_waking(shop)
-        assert listeners_of(shop) == []
-    assert caplog.text.count("only polls") == 1

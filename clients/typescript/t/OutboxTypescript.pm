@@ -5,8 +5,8 @@
 #   needs_npm();
 #   my $library = typescript_library();
 #
-# That copy has the packed file and Prisma's client. For each of typescript_releases(), its folder release-VERSION has
-# the library of that release, and released-tests-VERSION has its tests.
+# That copy has the packed file and Prisma's client. Its folder release/ has the library of the last release,
+# and released-tests/ has that library's tests.
 
 package OutboxTypescript;
 
@@ -22,10 +22,7 @@ use OutboxRelease qw(newest_release);
 use PostgreSQL::Test::Utils ();
 use Test::More;
 
-our @EXPORT = qw(typescript_library typescript_releases);
-
-# The first release with this library, and the last release.
-sub typescript_releases { return ('1.6.0', newest_release()) }
+our @EXPORT = qw(typescript_library);
 
 sub _run_in
 {
@@ -39,12 +36,13 @@ sub _run_in
 # It finds its packages in the folder above. The program of the common suite imports the library that it lies in.
 sub _build_release
 {
-	my ($library, $version) = @_;
-	my $released = "$library/release-$version";
+	my ($library) = @_;
+	my $version = newest_release();
+	my $released = "$library/release";
 
 	_run_in($library, 'cp', '-R', "$ENV{OUTBOX_RELEASES}/$version/clients/typescript", $released);
 	_run_in($released, '../node_modules/.bin/tsc', '--noCheck');
-	_run_in($released, qw(mv test), "../released-tests-$version");
+	_run_in($released, qw(mv test ../released-tests));
 	_run_in($released, qw(cp -R ../test test));
 	_run_in($released, qw(ln -s ../../build/prisma build/prisma));
 	return;
@@ -61,7 +59,7 @@ sub _build
 	_run_in('/', 'mv', npm_folder('clients/typescript'), $library);
 	_run_in($library, qw(npm pack --silent));
 	_run_in($library, qw(npm run --silent generate));
-	_build_release($library, $_) foreach typescript_releases();
+	_build_release($library);
 	return;
 }
 
@@ -74,7 +72,7 @@ sub typescript_library
 
 	open(my $lock, '>', "$library.lock") or croak "could not open $library.lock: $!";
 	flock($lock, LOCK_EX) or croak "could not lock $library.lock: $!";
-	_build($library) if grep { !-e "$library/release-$_/build/prisma" } typescript_releases();
+	_build($library) if !-e "$library/release/build/prisma";
 	close($lock);
 	return $library;
 }

@@ -6,6 +6,7 @@ use warnings;
 
 use OutboxContract;
 use OutboxNode;
+use OutboxRelease qw(newest_release);
 use OutboxTypescript;
 use Test::More;
 
@@ -14,10 +15,10 @@ needs_contract_servers();
 
 my $library = typescript_library();
 my @node = ("$ENV{NEWER_NODE_BIN}/node", '--experimental-strip-types');
-my %released_commands = map { $_ => [ @node, "$library/release-$_/test/contract/program.ts" ] } typescript_releases();
 
 check_contract(
 	clients => [qw(pg postgres kysely drizzle typeorm prisma)],
+	needs_version => '1.8.0',
 	command => [ @node, "$library/test/contract/program.ts" ],
-	released_commands => \%released_commands);
+	released_commands => { newest_release() => [ @node, "$library/release/test/contract/program.ts" ] });
 done_testing();

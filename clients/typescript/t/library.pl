@@ -1,7 +1,7 @@
 # The TypeScript library: its package builds, passes tsc and ESLint, and passes the tests in clients/typescript/test
 # on real servers. A new project installs the packed file, and runs the first program of docs/typescript.md.
-# The page's other code runs in nestjs/. So do the programs of that page in release 1.7.0.
-# Its API is compared with those of its first and its last release.
+# The page's other code runs in nestjs/. So do the programs of that page in the last release.
+# Its API is compared with that of the last release.
 # clients/typescript/t/contract.pl tests what all libraries promise.
 
 use strict;
@@ -11,7 +11,7 @@ use IPC::Run;
 use JSON::PP;
 use OutboxDocs;
 use OutboxNode;
-use OutboxRelease qw(released_blocks);
+use OutboxRelease qw(newest_release released_blocks);
 use OutboxSource;
 use OutboxTest;
 use OutboxTypescript;
@@ -96,16 +96,15 @@ foreach my $name (qw(extension kit))
 
 # ------------------------------------------------------------------ the suite
 
-my $linting = start_in($library, "tsc and ESLint find nothing, and the releases' tests still compile",
+my $linting = start_in($library, "tsc and ESLint find nothing, and the last release's tests still compile",
 	qw(npm run --silent lint));
-run_in($library, "the API has all that $_ had", qw(node --experimental-strip-types test/api.ts), "release-$_")
-  foreach typescript_releases();
+run_in($library, 'the API has all that the last release had', qw(node --experimental-strip-types test/api.ts release));
 
 local $ENV{OUTBOX_TEST_EDITIONS} = encode_json(\@editions);
 local $ENV{OUTBOX_TEST_KIT} = kit_file();
 run_in($library, "test/$_.test.ts passes",
 	qw(timeout 400 node --experimental-strip-types --test-reporter=spec), "test/$_.test.ts")
-  foreach qw(compatible pglite casts);
+  foreach qw(pglite casts);
 
 run_in($library, 'test/jest.test.cjs passes',
 	qw(timeout 400 node_modules/.bin/jest --runInBand --config test/jest.config.json));
@@ -154,13 +153,18 @@ is_deeply([ grep { -f } glob("$project/node_modules/*/package.json") ], ["$insta
 	'... and gets no other package');
 is(slurp_file("$installed/LICENSE"), page_text('LICENSE'), "... but the project's licence");
 
-# The older versions of postgres.js let a handler write outside its transaction once that is lost.
-my $with_old_client = PostgreSQL::Test::Utils::tempdir('old_client');
-mkdir("$with_old_client/postgres") or die "mkdir: $!";
-append_to_file("$with_old_client/postgres/package.json", '{"name": "postgres", "version": "3.4.12"}');
-append_to_file("$with_old_client/package.json", '{"dependencies": {"postgres": "file:postgres"}}');
-my (undef, $complaint) = run_command([ 'env', '-C', $with_old_client, qw(npm install --offline --no-audit), $packed ]);
-like($complaint, qr/ERESOLVE.*peerOptional postgres\@">=4/s, 'npm reports a conflict with postgres.js 3');
+# The older versions of these clients let a handler write outside its transaction.
+my %too_old = (postgres => '3.4.12', 'drizzle-orm' => '0.33.0');
+foreach my $client (sort keys %too_old)
+{
+	my $folder = PostgreSQL::Test::Utils::tempdir('old_client');
+
+	mkdir("$folder/$client") or die "mkdir: $!";
+	append_to_file("$folder/$client/package.json", encode_json({ name => $client, version => $too_old{$client} }));
+	append_to_file("$folder/package.json", encode_json({ dependencies => { $client => "file:$client" } }));
+	my (undef, $complaint) = run_command([ 'env', '-C', $folder, qw(npm install --offline --no-audit), $packed ]);
+	like($complaint, qr/ERESOLVE.*peerOptional $client\@">=/s, "npm reports a conflict with $client $too_old{$client}");
+}
 
 # An adapter's declarations may import its own client, and no other. None may import pooled.js, which needs one.
 my %client_of = (pg => 'pg', postgres => 'postgres', kysely => 'kysely', typeorm => 'typeorm',
@@ -179,10 +183,10 @@ mkdir("$project/node_modules/\@types") or die "mkdir: $!";
 symlink("$library/node_modules/$_", "$project/node_modules/$_") or die "symlink: $!"
   foreach qw(pg @types/pg @types/node @opentelemetry zod);
 
-# Programs that were copied from the page of 1.7.0 keep working.
+# Programs that were copied from the last release's page keep working.
 my %blocks_of = (
 	today => [ blocks('docs/typescript.md') ],
-	released => [ released_blocks('1.7.0', 'docs/typescript.md') ]);
+	released => [ released_blocks(newest_release(), 'docs/typescript.md') ]);
 my ($migration) = grep { $_->{language} eq 'sql' } @{ $blocks_of{today} };
 my %installer_of = (extension => 'NONE', kit => 'owner');
 

@@ -5,35 +5,6 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { Extractor, ExtractorConfig } from '@microsoft/api-extractor'
 
-const TRACE = 'OpenTelemetry: trace: { getTracer(name: string): { startSpan(name: string, options: object, ' +
-	'context: unknown): Span; }; setSpan(context: unknown, span: Span): unknown;'
-
-const CHOICE = 'Type extends string | EventChoice'
-const WITHOUT_OTHERWISE = "'otherwise'> {"
-const WITHOUT_HANDLERS = "'otherwise' | 'byAggregateType'> {"
-const OF_DRAIN = 'extends BatchOptions<Type>, Omit<DrainOptions<Tx>,'
-const OF_WORK = 'extends BatchOptions<Type>, Omit<WorkOptions<never>,'
-
-/** The released lines that have changed, each with its new form. No caller and no implementer may notice. */
-const CHANGED: Record<string, string> = {
-	'Adapter: queryAlone(statement: string): Promise<object[]>;':
-		'Adapter: queryAlone(statement: string, session?: Session): Promise<object[]>;',
-	'Adapter: transaction(firstStatement: string, work: (tx: Tx) => Promise<void>): Promise<void>;':
-		'Adapter: transaction(firstStatement: string, work: (tx: Tx) => Promise<void>, session?: Session): ' +
-		'Promise<void>;',
-	[`${TRACE} };`]: `${TRACE} getSpanContext?(context: unknown): object | undefined; };`,
-	'Worker_2: stop(options?: { abortAfterMs?: number | undefined; }): Promise<void>;':
-		'Worker_2: stop(options?: StopOptions): Promise<void>;',
-	'export interface OutboxOptions {': 'export interface OutboxOptions<Tx = unknown> {',
-	'Outbox: constructor(adapter: Adapter<Tx>, options?: OutboxOptions);':
-		'Outbox: constructor(adapter: Adapter<Tx>, options?: OutboxOptions<Tx>);',
-	'export interface BatchOptions<Type extends string> {': `export interface BatchOptions<${CHOICE}> {`,
-	[`export interface DrainInBatchesOptions<Type extends string, Tx> ${OF_DRAIN} ${WITHOUT_OTHERWISE}`]:
-		`export interface DrainInBatchesOptions<${CHOICE}, Tx> ${OF_DRAIN} ${WITHOUT_HANDLERS}`,
-	[`export interface WorkInBatchesOptions<Type extends string> ${OF_WORK} ${WITHOUT_OTHERWISE}`]:
-		`export interface WorkInBatchesOptions<${CHOICE}> ${OF_WORK} ${WITHOUT_HANDLERS}`,
-}
-
 /** Returns the path of a file that exports all that the package does. */
 function joinEntryPoints(folder: string): string {
 	const { exports } = JSON.parse(readFileSync(`${folder}/package.json`, 'utf8')) as {
@@ -79,7 +50,7 @@ function linesOf(report: string): string[] {
 	})
 }
 
-const released = linesOf(reportOf(resolve(process.argv[2]!))).map(line => CHANGED[line] ?? line)
+const released = linesOf(reportOf(resolve(process.argv[2]!)))
 const current = linesOf(reportOf(resolve('.')))
 const interfaces = released.flatMap(line => /interface (\w+)/.exec(line)?.[1] ?? [])
 const added = current.filter(line => !released.includes(line))

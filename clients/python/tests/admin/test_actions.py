@@ -27,8 +27,6 @@ def test_a_retry_makes_just_the_chosen_messages_due(billing, staff):
 
 
 def test_a_retry_ends_a_snooze(billing, staff):
-    if billing.sql("SELECT to_regproc('outbox.snooze_message')") == [(None,)]:
-        pytest.skip("this release cannot snooze")
     billing.snoozed("1")
     billing.snoozed("2")
     assert staff.act("retry", "1 placed") == ["Retried 1 message."]

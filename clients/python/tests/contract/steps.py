@@ -17,8 +17,7 @@ from typing import Any
 
 from signals import emit
 
-import pg_outbox
-from pg_outbox import Event, Park, RetryAfter, cancelled
+from pg_outbox import Event, Park, RetryAfter, Snooze, cancelled
 
 INSERT = "INSERT INTO effects (queue, aggregate, event, attempt, name) VALUES ({})"
 OPTIONS_OF_DERIVED = {
@@ -206,8 +205,7 @@ def error_of(step: Step) -> Exception:
         case "retry_after":
             return RetryAfter(int(step.text) / 1000)
         case "snooze":
-            # The released libraries lack this name.
-            return pg_outbox.Snooze(int(step.text) / 1000)
+            return Snooze(int(step.text) / 1000)
         case "park":
             return Park(step.text)
     return ValueError(f"unknown step {step.do}")

@@ -9,7 +9,7 @@ import { ListenerConnection, type ListenSource } from './listener-connection.js'
 
 export interface Sleeper {
 	readonly queue: string
-	/** Asks through the pool whether the database has listen(), and room for the connection. */
+	/** Asks through the pool whether the role may call listen(), and has room for the connection. */
 	mayListen(): Promise<boolean>
 	wake(): void
 }

@@ -1,5 +1,5 @@
 // The program that the libraries' common suite drives. test/t/libraries/README.md says what it must do.
-// It also runs on the library of 1.6.0, which ignores the options that it lacks.
+// It also runs on the library of the last release.
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync } from 'node:fs'

@@ -20,7 +20,7 @@ function onLog({ level, message, error, ...fields }: LogEntry): void {
 	print({ log: level === 'warn' ? 'warning' : level, text: message, ...fields, error: messageOf(error) })
 }
 
-/** Release 1.6.0 knows only `logger`. */
+/** Only a logger gets the worker's start and stop. */
 export const logging: OutboxOptions = {
 	onLog,
 	logger: {

@@ -1,14 +1,15 @@
 """The driver psycopg 3. The library's cursors ignore the application's factories, and prepare nothing."""
 
-import inspect
 from collections.abc import Callable, Set
 from typing import Any, Self
 
+import psycopg
 from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor
 from psycopg.errors import error_from_result
 from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.rows import tuple_row
 
+from .._core.errors import Unusable
 from .._core.sql import Statement
 from .._driver.driver import Driver, Rows
 
@@ -16,10 +17,10 @@ _OUTSIDE = (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
 
 
 class _Base(Driver):
-    @classmethod
-    def why_it_cannot_watch(cls) -> str | None:
-        has_timeout = "timeout" in inspect.signature(Connection.notifies).parameters
-        return None if has_timeout else "its psycopg is too old. Install psycopg 3.2.4 or newer."
+    def check_version(self) -> None:
+        # This name came with 3.2, like the timeout of notifies(). A frozen application has no true __version__.
+        if not hasattr(psycopg, "capabilities"):
+            raise Unusable("this psycopg is too old for a worker. Install psycopg 3.2.4 or newer.")
 
     def is_in_transaction(self) -> bool:
         return self.connection.pgconn.transaction_status not in _OUTSIDE

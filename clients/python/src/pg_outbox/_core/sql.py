@@ -170,18 +170,12 @@ def receive(queue: str, count: int, *, as_batch: bool) -> Statement:
 
 
 def give_back(queue: str, rows: Sequence[Mapping[str, object]]) -> Statement:
-    """It names park_message() and snooze_message() only if a row needs them, because an older outbox lacks them.
-
-    The loop receives nothing during this call, and repeats it anyway, so the wait for a lock is short.
-    """
-    call = "outbox.give_back(queue, id, attempt, error, seconds * interval '1 s')"
-    if any(row["park"] for row in rows):
-        call = f"CASE WHEN NOT {call} THEN false WHEN park THEN outbox.park_message(queue, id) END"
-    if any(row["snooze"] for row in rows):
-        snooze = "outbox.snooze_message(queue, id, attempt, seconds * interval '1 s')"
-        call = f"CASE WHEN snooze THEN {snooze} ELSE {call} END"
+    """The loop receives nothing during this call, and repeats it anyway, so the wait for a lock is short."""
     sql = f"""
-        SELECT {call}
+        SELECT CASE
+            WHEN snooze THEN outbox.snooze_message(queue, id, attempt, seconds * interval '1 s')
+            WHEN NOT outbox.give_back(queue, id, attempt, error, seconds * interval '1 s') THEN false
+            WHEN park THEN outbox.park_message(queue, id) END
         FROM {{}} AS queue,
             json_to_recordset({{}}::json)
                 AS m (id uuid, attempt integer, error text, seconds float8, park boolean, snooze boolean)
@@ -189,10 +183,17 @@ def give_back(queue: str, rows: Sequence[Mapping[str, object]]) -> Statement:
     return Statement(sql, [queue, json.dumps(rows)])
 
 
-def can_call(signature: str) -> Statement:
-    """Its result is null if the function does not exist."""
-    return Statement("SELECT has_function_privilege(to_regprocedure({})::oid, 'EXECUTE')", [f"outbox.{signature}"])
+# Whether a worker's functions exist, whether the role may call them, and the role as a literal.
+# listen() is not among them, because a worker can poll. The catalog also answers a role that may not use the schema.
+ACCESS = Statement("""
+    SELECT count(oid) = count(*),
+        has_schema_privilege('outbox', 'USAGE') AND bool_and(has_function_privilege(oid, 'EXECUTE')),
+        quote_literal(current_user)
+    FROM unnest(ARRAY['receive', 'receive_many', 'take', 'take_many', 'give_back', 'park_message', 'snooze_message'])
+        AS needed
+    LEFT JOIN pg_proc ON proname = needed AND pronamespace = 'outbox'::regnamespace""")
 
+MAY_LISTEN = Statement("SELECT has_function_privilege('outbox.listen(text, bigint)', 'EXECUTE')")
 
 IS_READ_COMMITTED = Statement("SELECT current_setting('default_transaction_isolation') = 'read committed'")
 

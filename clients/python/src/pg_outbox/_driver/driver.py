@@ -56,10 +56,8 @@ class Driver(ABC):
     async def _close(self) -> None:
         """Closes the connection, unless that would wait for a statement or harm it."""
 
-    @classmethod
-    def why_it_cannot_watch(cls) -> str | None:
-        """Returns None unless the installed version of the driver is too old for watch()."""
-        return None
+    def check_version(self) -> None:  # noqa: B027
+        """Raises if the installed driver is too old for a worker."""
 
     def begin_command(self) -> str:
         return "BEGIN"

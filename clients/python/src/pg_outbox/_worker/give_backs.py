@@ -7,23 +7,18 @@ from .._core import sql
 from .._core.errors import DEADLOCK_DETECTED, LOCK_NOT_AVAILABLE, QUERY_CANCELED, sqlstate_of
 from .._driver.control import Control
 from .._executor.batch import GivenBack
-from .._executor.log import Log
 
 # receive() leaves a lapsed lease alone for a second, so the next try must come sooner.
 _RETRY_AFTER = 0.5
 # The role's statement_timeout can be shorter than the wait for a lock.
 _BLOCKED = (LOCK_NOT_AVAILABLE, QUERY_CANCELED, DEADLOCK_DETECTED)
 _UNTRANSLATABLE = ("22P05", "0A000")
-# Each give-back asks anew, because the database can be updated under a running worker.
-_MAY_PARK = sql.can_call("park_message(text, uuid)")
-_MAY_SNOOZE = sql.can_call("snooze_message(text, uuid, integer, interval)")
 
 
 class GiveBacks:
-    def __init__(self, queue: str, control: Control, log: Log, on_sent: Callable[[list[GivenBack]], None]) -> None:
+    def __init__(self, queue: str, control: Control, on_sent: Callable[[list[GivenBack]], None]) -> None:
         self._queue = queue
         self._control = control
-        self._log = log
         self._on_sent = on_sent
         self._fresh: list[list[GivenBack]] = []
         """The messages of an inner list go in one statement."""
@@ -64,20 +59,13 @@ class GiveBacks:
         return True
 
     async def _call(self, given: list[GivenBack]) -> None:
-        to_park = [each.message for each in given if each.park]
-        may_park = bool(to_park) and await self._control.ask(_MAY_PARK)
-        may_snooze = any(each.snooze for each in given) and await self._control.ask(_MAY_SNOOZE)
-        possible = [each._replace(park=each.park and may_park, snooze=each.snooze and may_snooze) for each in given]
         try:
-            await self._control.fetch(self._statement(possible, "utf-8"))
+            await self._control.fetch(self._statement(given, "utf-8"))
         except Exception as error:
             if sqlstate_of(error) not in _UNTRANSLATABLE:
                 raise
             # The database's encoding lacks a character of an error.
-            await self._control.fetch(self._statement(possible, "ascii"))
-        if not may_park:
-            for message in to_park:
-                self._log.cannot_park(message)
+            await self._control.fetch(self._statement(given, "ascii"))
 
     def _statement(self, given: list[GivenBack], encoding: str) -> sql.Statement:
         rows = [

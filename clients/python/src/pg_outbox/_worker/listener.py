@@ -16,7 +16,6 @@ from .._driver.connection import DEADLINE, Connection, Connections
 from .._driver.control import Control
 from .._driver.driver import Driver
 from .._driver.transaction import Transaction
-from .._executor.log import Log
 
 # The server ends the session of a listener that has not called for 30 seconds.
 _RENEW_AFTER = 10.0
@@ -52,7 +51,6 @@ class Listener:
         queue: str,
         connections: Connections,
         control: Control,
-        log: Log,
         source: Callable[[], Awaitable[Transaction]] | str,
         wake: Callable[[], None],
     ) -> None:
@@ -63,25 +61,19 @@ class Listener:
         """It is None while the worker can only poll."""
         self._connections = connections
         self._control = control
-        self._log = log
         self._source = source
         self._retry_after = _FIRST_RETRY_AFTER
 
     async def run(self, is_receiving: asyncio.Event) -> None:
         """It connects only while receive() works, so that a missing queue does not fill the server's log."""
-        await is_receiving.wait()
-        assert self._control.driver_class
-        if reason := self._control.driver_class.why_it_cannot_watch():
-            self._log.cannot_listen(reason)
-            return
         while True:
+            await is_receiving.wait()
             try:
                 await self._take_turn()
             except Exception:
                 logger.debug('the worker of queue "%s" cannot listen, and polls', self.queue, exc_info=True)
             await asyncio.sleep(self._retry_after)
             self._retry_after = min(2 * self._retry_after, _RENEW_AFTER)
-            await is_receiving.wait()
 
     def tune(self, channel: str | None) -> None:
         """A message may have come while nobody listened, and a worker that has lost its channel polls more often."""
@@ -104,7 +96,7 @@ class Listener:
 
         Under a limit of connections, a listener could take the last one from a handler.
         """
-        if not await self._control.ask(sql.can_call("listen(text, bigint)")):
+        if not await self._control.ask(sql.MAY_LISTEN):
             return None
         if isinstance(self._source, str):
             return self._source
