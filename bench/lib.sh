@@ -106,18 +106,22 @@ watch_memory() {
 
 # ----------------------------------------------------------------- servers
 
-# Installs the last release into a second copy of PostgreSQL, below $WORK/before, and sets $release to its version.
-# The sections of a run share that copy.
+# install_commit COMMIT FOLDER: into a further copy of PostgreSQL. Its programs are then in FOLDER$PG_BIN, and the
+# commit's files in FOLDER/src.
+install_commit() {
+	git -C "$ROOT" cat-file -e "$1" 2>/dev/null || die "the git history has no commit $1"
+	copy_postgres "$2"
+	mkdir -p "$2/src"
+	git -C "$ROOT" archive "$1" | tar -C "$2/src" --no-same-owner -xf -
+	quietly make -C "$2/src" -j"$(nproc)" PG_CONFIG="$PG_CONFIG" with_llvm=no DESTDIR="$2" install
+	chmod -R a+rX "$2"
+}
+
+# Installs the last release below $WORK/before, and sets $release to its version. The sections of a run share that copy.
 install_release() {
 	local commit
 	read -r release commit <"$ROOT/sql/update/RELEASED"
-	[ ! -x "$WORK/before$PG_BIN/outbox-sidecar" ] || return 0
-	git -C "$ROOT" cat-file -e "$commit" 2>/dev/null || die "the git history has no commit of release $release"
-	copy_postgres "$WORK/before"
-	mkdir -p "$WORK/before/src"
-	git -C "$ROOT" archive "$commit" | tar -C "$WORK/before/src" --no-same-owner -xf -
-	quietly make -C "$WORK/before/src" -j"$(nproc)" PG_CONFIG="$PG_CONFIG" with_llvm=no DESTDIR="$WORK/before" install
-	chmod -R a+rX "$WORK/before"
+	[ -x "$WORK/before$PG_BIN/outbox-sidecar" ] || install_commit "$commit" "$WORK/before"
 }
 
 # A new cluster, with these settings besides the common ones. Checkpoints come

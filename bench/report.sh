@@ -77,6 +77,7 @@ commit_id() {
 describe_run() {
 	local command=bench/run cpus
 	[ "$mode" = normal ] || command+=" --$mode"
+	[ -z "$against" ] || command+=" --against $against"
 	cpus="$(nproc) cores of $(sed -n '/^model name/ { s/^[^:]*: //p; q }' /proc/cpuinfo)"
 	RUN_DATE=$(date -u +%Y-%m-%d)
 	RUN_SETUP="at commit $(commit_id), by \`$command --rounds $rounds\`, on $cpus."

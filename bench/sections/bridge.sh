@@ -237,27 +237,6 @@ retire() {
 	done
 }
 
-# wal_of FIGURE OPTION...: the source's bytes for each of the events that pgbench enqueues, until all are trimmed.
-wal_of() {
-	local counts="SELECT pg_current_wal_insert_lsn() - '0/0', last_value FROM outbox.source_number" before
-	before=$(on fresh sql -c "$counts")
-	on fresh quietly pgbench -n -M prepared -f "$WORK/only_events.sql" "${@:2}"
-	wait_on_source fresh 0 >/dev/null
-	record "$1" "$(awk -F'|' '{ printf "%.0f", ($3 - $1) / ($4 - $2) }' <<<"$before|$(on fresh sql -c "$counts")")"
-}
-
-# source_wal NAME [ROOT]: nothing else may write on the source's server meanwhile.
-source_wal() {
-	new_source fresh "${2:-}"
-	on fresh sql -c 'VACUUM ANALYZE'
-	fresh_stream
-	deploy one fresh 0 "${2:-}"
-	wait_until_ready one
-	wal_of "$1_steady_wal" -D events=1 -c 4 -R 500 -T "$(pick 2 3 6)"
-	wal_of "$1_bulk_wal" -D events=1000 -t $((events / 1000))
-	retire one
-}
-
 # The stream's window for duplicates is too short to hide a repeat of the next sidecar.
 rolling_deploy() {
 	local writer
@@ -346,10 +325,6 @@ set_up_bridge() {
 	trap 'retire "${!pids[@]}"; stop_brokers' EXIT
 	source_port=$PGPORT
 	sql -c 'CREATE ROLE owner LOGIN' -c 'CREATE ROLE sidecar LOGIN'
-	cat >"$WORK/only_events.sql" <<-SQL
-		\set id random(0, $AGGREGATES - 1)
-		SELECT count(peer.enqueue(((:id + n) % $AGGREGATES)::text, bench.payload(0, n, ''))) FROM generate_series(1, :events) n;
-	SQL
 }
 
 # set_up_sides EVENTS: the large source keeps so many published events.

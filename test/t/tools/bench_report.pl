@@ -16,10 +16,11 @@ my $checkout = checkout();
 my $root = File::Spec->rel2abs(PostgreSQL::Test::Utils::tempdir());
 my @sections = map { basename($_, '.sh') } glob("$checkout/bench/sections/*.sh");
 my @on_page = qw(peers peers-replicas peers-load drain replicas latency enqueue writers subscribe queues capture
-	bridge bridge-before bridge-capture bridge-queues replay depth dotnet dotnet-queues python-queues);
+	bridge bridge-capture bridge-queues replay depth dotnet dotnet-queues python-queues);
 
 make_path("$root/scripts/lib", "$root/bench/sections");
-copy("$checkout/bench/$_", "$root/bench") or die "$_: $!" foreach qw(run lib.sh report.sh versus.sh plot.awk);
+copy("$checkout/bench/$_", "$root/bench") or die "$_: $!"
+  foreach qw(run lib.sh report.sh versus.sh against.sh plot.awk);
 append_to_file("$root/$_", '') foreach qw(bench/brokers.sh scripts/lib/compiler_cache.sh);
 append_to_file("$root/scripts/lib.sh", <<'SH');
 PG_CONFIG=true

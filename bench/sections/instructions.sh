@@ -1,0 +1,20 @@
+# shellcheck shell=bash disable=SC2154,SC2034
+# The machine instructions that bench/capture counts. A busy machine does not disturb them, so one round is enough.
+
+run_instructions() {
+	local counts kind
+	counts=$("${AS_POSTGRES[@]}" env -C "$WORK" BUILT_COPY="$WORK/src" "$WORK/src/bench/capture" --instructions)
+	for kind in unguarded guarded captured projected unrelated; do
+		record "$kind" "$(sed -n "1s/.* $kind \([0-9]*\).*/\1/p" <<<"$counts")"
+	done
+}
+
+report_instructions() {
+	printf '## instructions: what a writer pays for an event\n\n'
+	table_head '' instructions
+	table_row "a transaction with an INSERT and \`enqueue()\`" "$(median unguarded)"
+	table_row '... on a guarded table' "$(median guarded)"
+	table_row 'an inserted row of a captured table' "$(median captured)"
+	table_row '... with a projection that queries a table' "$(median projected)"
+	table_row 'an unrelated query' "$(median unrelated)"
+}
