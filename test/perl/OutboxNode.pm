@@ -59,7 +59,8 @@ sub npm_folder
 	local $ENV{HOME} = $home;
 	local $ENV{npm_config_update_notifier} = 'false';
 	IPC::Run::run([ 'npm', '--prefix', $dir, 'ci', @options ],
-		'<', \'', '>', \$out, '2>&1', IPC::Run::timeout(300)) or croak "npm ci in $name: exit $?: $out";
+		'<', \'', '>', \$out, '2>&1', IPC::Run::timeout($PostgreSQL::Test::Utils::timeout_default))
+	  or croak "npm ci in $name: exit $?: $out";
 	return $dir;
 }
 
