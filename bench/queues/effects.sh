@@ -12,8 +12,8 @@ AGGREGATES=$(pick 1000 6000 10000)
 CONCURRENCY=8
 BATCH=500
 long_backlog=$(pick 4000 20000 100000)
-QUEUES=$WORK/src/bench/queues
 LIBRARY=$WORK/src/clients/typescript
+QUEUES=$LIBRARY/bench
 RELEASED_LIBRARY=$QUEUES/node_modules/pg-outbox-client-released
 EXAMPLE=$WORK/src/examples/node
 runs=0
@@ -25,6 +25,9 @@ install_handlers() {
 	local folder options=(--ignore-scripts --no-audit --no-fund --loglevel=error)
 	install_release
 	[ ! -d "$RELEASED_LIBRARY" ] || return 0
+	need nodejs node
+	need npm npm
+	install_missing
 	node -e 'const [major, minor] = process.versions.node.split(".").map(Number)
 		process.exit(major > 22 || (major === 22 && minor >= 18) ? 0 : 1)' ||
 		die "section $section needs Node.js 22.18 or newer in the PATH"

@@ -1,9 +1,10 @@
 """handlers.py QUEUE KIND CLIENT SIZE: handles a queue until it is killed.
 
-bench/sections/python-queues.sh describes the kinds and the clients. The kind
+python-queues.sh describes the kinds and the clients. The kind
 "hooked" has an empty hook. A SIZE of 0 leaves the options at their defaults,
 and tolerates warnings.
 """
+
 import asyncio
 import importlib
 import logging
@@ -15,11 +16,12 @@ from dataclasses import dataclass
 from typing import Any
 
 import asyncpg
+import psycopg
+from psycopg.rows import namedtuple_row
+
 import pg_outbox.asyncpg
 import pg_outbox.psycopg
-import psycopg
 from pg_outbox import Event, Worker
-from psycopg.rows import namedtuple_row
 
 CONCURRENCY = 8
 EFFECT = "SELECT add_revenue('bench', {}::integer)"
@@ -31,8 +33,7 @@ SHARE = "SELECT event_id, n FROM events WHERE aggregate % {} = {} ORDER BY n"
 name, kind, client = sys.argv[1:4]
 size = int(sys.argv[4])
 placeholder = "%s" if client == "psycopg" else "$1"
-effect, effects, accept = (
-    sql.format(placeholder) for sql in (EFFECT, EFFECTS, ACCEPT))
+effect, effects, accept = (sql.format(placeholder) for sql in (EFFECT, EFFECTS, ACCEPT))
 
 
 @dataclass
@@ -66,6 +67,7 @@ async def ahandle_batch(events: list[Event[Placed]], db: Any) -> None:
 
 async def run_library() -> None:
     is_async = client == "asyncpg"
+    queue: Any
     if is_async:
         queue = pg_outbox.asyncpg.AsyncQueue(name, asyncpg.connect)
     else:
@@ -115,8 +117,7 @@ async def run_inbox() -> None:
 def run_loop() -> None:
     loop: Any = importlib.import_module("released_loop")
     loop.handle = lambda db, row: db.execute(effect, [row.payload["total"]])
-    with psycopg.connect(autocommit=True, prepare_threshold=None,
-                         row_factory=namedtuple_row) as db:
+    with psycopg.connect(autocommit=True, prepare_threshold=None, row_factory=namedtuple_row) as db:
         while True:
             loop.handle_next(db)
 

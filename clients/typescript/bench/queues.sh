@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154,SC2034,SC2119
 # A queue with the library of clients/typescript. It is compared with other job queues, with the direct consumer of
-# examples/node, and with itself under harder conditions. bench/queues/README.md describes the contestants.
+# examples/node, and with itself under harder conditions. README.md describes the contestants.
 
 # shellcheck source=bench/queues/rates.sh
 . "$WORK/src/bench/queues/rates.sh"
@@ -354,7 +354,7 @@ report_queues() {
 		Events have about 256 bytes of JSON.
 		Each handler runs in Node $(node -p process.versions.node), and inserts one row.
 		The queue's handlers use the library for TypeScript.
-		[queues/README.md](queues/README.md) describes the contestants, and how each was tuned.
+		[A page of its own](../clients/typescript/bench/README.md) describes the contestants, and how each was tuned.
 	TEXT
 	report_from_nats
 	report_live

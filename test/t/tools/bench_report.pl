@@ -3,7 +3,7 @@
 use strict;
 use warnings;
 
-use File::Basename qw(basename);
+use File::Basename qw(basename dirname);
 use File::Copy qw(copy);
 use File::Path qw(make_path);
 use File::Spec;
@@ -14,11 +14,16 @@ use Test::More;
 
 my $checkout = checkout();
 my $root = File::Spec->rel2abs(PostgreSQL::Test::Utils::tempdir());
-my @sections = map { basename($_, '.sh') } glob("$checkout/bench/sections/*.sh");
-my @on_page = qw(peers peers-replicas peers-load drain replicas latency enqueue writers subscribe queues capture
-	bridge bridge-capture bridge-queues replay depth dotnet dotnet-queues python-queues);
+my @files = map { s{^\Q$checkout\E/}{}r } glob("$checkout/{bench/sections,clients/*/bench}/*.sh");
 
-make_path("$root/scripts/lib", "$root/bench/sections");
+# This is a new client's section.
+push @files, 'clients/zig/bench/zig-queues.sh';
+my @sections = map { basename($_, '.sh') } @files;
+my @of_clients = grep { $_ ne 'queues' } map { m{^clients/.*/(.*)\.sh$} } @files;
+my @on_page = (qw(peers peers-replicas peers-load drain replicas latency enqueue writers subscribe queues capture
+	bridge bridge-capture bridge-queues replay depth dotnet dotnet-queues), @of_clients);
+
+make_path(map { "$root/$_" } 'scripts/lib', 'clients/dotnet', map { dirname($_) } @files);
 copy("$checkout/bench/$_", "$root/bench") or die "$_: $!"
   foreach qw(run lib.sh report.sh versus.sh against.sh plot.awk);
 append_to_file("$root/$_", '') foreach qw(bench/brokers.sh scripts/lib/compiler_cache.sh);
@@ -34,11 +39,11 @@ die() { echo "$*"; exit 1; }
 git() { [ "$3" != rev-parse ] || echo "$COMMIT"; }
 make_work_folder() { WORK=$(mktemp -d "$ROOT/work.XXXXXX"); ln -s "$ROOT" "$WORK/src"; }
 SH
-foreach my $section (@sections)
+foreach my $file (@files)
 {
-	my $function = $section =~ tr/-/_/r;
+	my $function = basename($file, '.sh') =~ tr/-/_/r;
 
-	append_to_file("$root/bench/sections/$section.sh", <<'SH' =~ s/NAME/$function/gr);
+	append_to_file("$root/$file", <<'SH' =~ s/NAME/$function/gr);
 run_NAME() { [ "$section" != "$FAILING" ]; record rate 50; }
 report_NAME() {
 	printf '## %s: made up\n\nThe rate is %s.\n' "$section" "$(median rate)"
