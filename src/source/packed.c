@@ -8,7 +8,7 @@
 #include "source/packed.h"
 
 #include "catalog/pg_type.h"
-#include "port/pg_bswap.h"
+#include "libpq/pqformat.h"
 #include "utils/builtins.h"
 #include "utils/json.h"
 #include "utils/timestamp.h"
@@ -24,15 +24,11 @@ typedef struct Header
 	bool has_more;
 } Header;
 
-/* Reads a big-endian number, and moves past it. */
-static uint64
-take_number(const char **at, int size)
+/* The functions of pqformat.h would raise an error at the end of the page, so their callers ask this first. */
+static bool
+has_left(const StringInfoData *page, int bytes)
 {
-	uint64 number = 0;
-
-	memcpy((char *) &number + sizeof(number) - size, *at, size);
-	*at += size;
-	return pg_ntoh64(number);
+	return page->len - page->cursor >= bytes;
 }
 
 static bool
@@ -44,9 +40,9 @@ has_int64(const OutboxPackedRow *row, OutboxSourceColumn column)
 static int64
 int64_of(const OutboxPackedRow *row, OutboxSourceColumn column)
 {
-	const char *at = row->values[column];
+	StringInfoData value = {.data = unconstify(char *, row->values[column]), .len = row->lengths[column]};
 
-	return (int64) take_number(&at, 8);
+	return pq_getmsgint64(&value);
 }
 
 /*
@@ -54,26 +50,25 @@ int64_of(const OutboxPackedRow *row, OutboxSourceColumn column)
  * begin with a zero byte, which ends the value before them.
  */
 static bool
-take_event(const char **at, const char *end, OutboxPackedRow *row)
+take_event(StringInfo page, OutboxPackedRow *row)
 {
 	static const Oid types[SOURCE_COLUMNS] = {
 		INT8OID, UUIDOID, TIMESTAMPTZOID, TIMESTAMPTZOID, TIMESTAMPTZOID, INT8OID, INT8OID, CHAROID,
 		TEXTOID, TEXTOID, TEXTOID, TEXTOID, TEXTOID, TEXTOID, TEXTOID, BYTEAOID};
 
-	if (end - *at < 4 || take_number(at, 4) != SOURCE_COLUMNS)
+	if (!has_left(page, 4) || pq_getmsgint(page, 4) != SOURCE_COLUMNS)
 		return false;
 	for (int column = 0; column < SOURCE_COLUMNS; column++)
 	{
 		int32 length;
 
-		if (end - *at < 8 || take_number(at, 4) != types[column])
+		if (!has_left(page, 8) || pq_getmsgint(page, 4) != types[column])
 			return false;
-		length = (int32) take_number(at, 4);
-		if (length > end - *at)
+		length = (int32) pq_getmsgint(page, 4);
+		if (!has_left(page, length))
 			return false;
-		row->values[column] = length < 0 ? NULL : *at;
+		row->values[column] = length < 0 ? NULL : pq_getmsgbytes(page, length);
 		row->lengths[column] = Max(length, 0);
-		*at += row->lengths[column];
 	}
 	if (!has_int64(row, SOURCE_ANSWER) || !has_int64(row, SOURCE_CREATED_AT))
 		return false;
@@ -125,20 +120,19 @@ make_answer(const Header *header, const OutboxPackedRow *last, const char *stand
 int
 outbox_packed_unpack(const char *value, int length, const char *standing, OutboxPackedRow *rows)
 {
-	const char *at = value;
-	const char *end = value + length;
+	StringInfoData page = {.data = unconstify(char *, value), .len = length};
 	Header header;
 	int count = 1;
 
 	if (length <= HEADER_BYTES)
 		return 0;
-	header.receipt = (int64) take_number(&at, 8);
-	header.made_at = (TimestampTz) take_number(&at, 8);
-	header.reserved = (int64) take_number(&at, 8);
-	header.has_more = take_number(&at, 1) != 0;
-	for (; at < end; count++)
+	header.receipt = pq_getmsgint64(&page);
+	header.made_at = pq_getmsgint64(&page);
+	header.reserved = pq_getmsgint64(&page);
+	header.has_more = pq_getmsgbyte(&page) != 0;
+	for (; has_left(&page, 1); count++)
 	{
-		if (count > OUTBOX_PAGE_ROWS || !take_event(&at, end, &rows[count]))
+		if (count > OUTBOX_PAGE_ROWS || !take_event(&page, &rows[count]))
 			return 0;
 	}
 	/* TURN: the order of the numbers is each aggregate's commit order. */
