@@ -65,6 +65,7 @@ END $$;
 COMMENT ON FUNCTION outbox.source_record_positions IS
 'part of outbox.source_read(): keeps the positions that a sidecar reports';
 
+-- The last report of an outdated sidecar can lack positions, and a replay must not pass over its events in silence.
 -- An event from a clock that was far ahead must not prevent all later replays.
 CREATE OR REPLACE FUNCTION outbox.source_record_no_positions(numbers int8multirange) RETURNS void
 LANGUAGE plpgsql AS $$

@@ -10,7 +10,6 @@ CREATE TABLE IF NOT EXISTS outbox.source_identity (
 INSERT INTO outbox.source_identity SELECT WHERE NOT EXISTS (SELECT FROM outbox.source_identity);
 COMMENT ON TABLE outbox.source_identity IS 'one row: the name and the default streams with which this source was read';
 
--- A sidecar of version 1.3.0 names no stream, so only the database is compared for it.
 CREATE OR REPLACE FUNCTION outbox.source_check_identity(request jsonb, is_holder boolean) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -37,8 +36,7 @@ BEGIN
         DETAIL = 'The sidecar of a copy would publish and erase in the streams of the original.',
         HINT = format('If it is a copy, give its sidecar its own NATS account, '
                       'and run SELECT outbox.source_detach(); there as its owner. '
-                      'If it is the original or replaces it, run SELECT outbox.source_confirm(%L);',
-                      coalesce(stream, recorded.streams[1], 'OUTBOX'));
+                      'If it is the original or replaces it, run SELECT outbox.source_confirm(%L);', stream);
 END $$;
 COMMENT ON FUNCTION outbox.source_check_identity IS
 'part of outbox.source_read(): refuses a sidecar if this database may be a copy of the one that was read';
@@ -46,7 +44,7 @@ COMMENT ON FUNCTION outbox.source_check_identity IS
 -- Earlier streams stay, so that the old and the new sidecar of a rolling deploy can run side by side.
 CREATE OR REPLACE FUNCTION outbox.source_record_identity(stream text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    named text[] := array_remove(ARRAY[stream], NULL);
+    named text[] := array_remove(ARRAY[stream], NULL);  -- The last report of a sidecar of 1.3.0 names none.
 BEGIN
     UPDATE outbox.source_identity i
     SET database = current_database(), streams = named || array_remove(i.streams, stream), original = NULL

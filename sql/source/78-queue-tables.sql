@@ -20,8 +20,6 @@ BEGIN
         list    jsonb   NOT NULL
     );
 
-    CREATE TABLE outbox.source_older_sidecar (one boolean PRIMARY KEY DEFAULT true CHECK (one));
-
     CREATE TABLE outbox.source_filler (
         subscription integer PRIMARY KEY,
         token        uuid NOT NULL,  -- new with each load and each position
@@ -38,12 +36,7 @@ BEGIN
     ) WITH (fillfactor = 10, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_scale_factor = 0);
 END $$;
 COMMENT ON TABLE outbox.source_queues IS 'one row: the subscriptions that a sidecar is to fill queues from';
-COMMENT ON TABLE outbox.source_older_sidecar IS 'it has a row while the sidecar that works is too old to fill queues';
 COMMENT ON TABLE outbox.source_filler IS 'what the sidecar''s worker of each subscription has last reported';
-
-CREATE TABLE IF NOT EXISTS outbox.source_notifying_sidecar (one boolean PRIMARY KEY DEFAULT true CHECK (one));
-COMMENT ON TABLE outbox.source_notifying_sidecar IS
-'it has a row if the sidecar that has last reported on a queue notifies its listeners';
 
 -- @from consume/take_over.sql left_consumer
 -- @from access/rights.sql only_owner_writes

@@ -10,11 +10,6 @@ BEGIN
     FROM jsonb_to_record(report) r (state text, since timestamptz, server text, pending bigint, held bigint,
                                     duplicates bigint, last_error text, lag float8, lag_limit float8)
     WHERE f.subscription = own;
-    IF report @> '{"notifies": true}' THEN
-        INSERT INTO outbox.source_notifying_sidecar DEFAULT VALUES ON CONFLICT DO NOTHING;
-    ELSE
-        DELETE FROM outbox.source_notifying_sidecar WHERE true;
-    END IF;
 END $$;
 COMMENT ON FUNCTION outbox.source_note_report IS 'part of outbox.source_fill(): records the state of a worker';
 

@@ -14,22 +14,18 @@ COMMENT ON FUNCTION outbox.lag_limit IS 'outbox.lag_warning as the sidecar has l
 -- A sidecar that fails is followed by another one within a minute.
 CREATE OR REPLACE FUNCTION outbox.source_filler_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    is_too_old boolean := EXISTS (SELECT FROM outbox.source_older_sidecar);
 BEGIN
     RETURN QUERY
         SELECT f.reason, format('queue %s/%s %s', s.stream, s.durable, f.detail), f.remedy
         FROM outbox.subscription s
         LEFT JOIN outbox.source_filler r ON r.subscription = s.id
-        LEFT JOIN outbox.source_fillers w ON w.subscription = s.id AND NOT s.paused AND NOT is_too_old,
+        LEFT JOIN outbox.source_fillers w ON w.subscription = s.id AND NOT s.paused,
         LATERAL (VALUES
             (s.paused, 'subscription_paused', 'is paused',
              format('If this database is a copy, first give its sidecar its own NATS server or account, or it takes '
                     'the original''s messages. To resume the queue, run SELECT outbox.resume_subscription(%L, %L);',
                     s.stream, s.durable)),
-            (NOT s.paused AND is_too_old, 'queue_not_filled', 'is not filled, because the sidecar is older than 1.6.0',
-             'Update the sidecar to the version of the kit.'),
-            (NOT s.paused AND NOT is_too_old AND (clock_timestamp() - r.reported_at <= '1 min') IS NOT TRUE,
+            (NOT s.paused AND (clock_timestamp() - r.reported_at <= '1 min') IS NOT TRUE,
              'queue_not_filled', format('has not been filled %s', coalesce('since ' || r.reported_at, 'yet')), NULL),
             (w.state <> 'active' AND w.last_error ^@ 'waits for its NATS consumer', 'consumer_in_use', w.last_error,
              format('After a restore or a move, wait: this ends once the consumer has been idle for its ack_wait. '

@@ -2115,6 +2115,24 @@ VALUES ('consumer', 'EXECUTE', 'snooze_message', '1.8.0');
 
 -- ---- sql/install/queue/listen.sql
 
+CREATE OR REPLACE FUNCTION outbox.listen_for(caller oid, queue text, pid bigint) RETURNS text
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    q outbox.queue := outbox.own_queue(caller, queue);
+    channel text := outbox.queue_channel(q.name);
+BEGIN
+    IF pid IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'pid must not be null',
+            HINT = 'Pass the process id that your driver got when it connected.';
+    ELSIF pid <> pg_backend_pid() OR pg_is_in_recovery() OR NOT outbox.may_notify() THEN
+        RETURN NULL;
+    END IF;
+    PERFORM set_config(timeout, '30s', false)
+    FROM unnest('{idle_session_timeout, idle_in_transaction_session_timeout, tcp_user_timeout}'::text[]) timeout;
+    PERFORM pg_advisory_lock_shared(outbox.listener_lock_key(q.name));
+    EXECUTE format('LISTEN %I', channel);
+    RETURN channel;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('consumer', 'EXECUTE', 'listen', '1.7.0');
 
 -- ---- sql/install/queue/failing.sql
@@ -2225,12 +2243,137 @@ CALL outbox.declare_reason('sidecar_denied', 'critical', found_by => 'outbox.den
     remedy => 'Permit the NATS user to publish to the subjects of the events, or restart the sidecar with another '
               'login. The view outbox.stat_errors names a denied subject.');
 
+-- ---- sql/install/bridge/worker.sql
+
+CREATE OR REPLACE FUNCTION outbox.bridge_request(max_rows integer, max_bytes integer, OUT conninfo text, OUT request jsonb)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    most integer := current_setting('outbox.max_pending')::integer;
+BEGIN
+    -- Each event takes two entries, for its aggregate and its id. Half of the entries are left to others.
+    max_rows := least(max_rows, current_setting('outbox.max_open_aggregates')::integer / 4);
+    IF most > 0 THEN
+        max_rows := (SELECT greatest(least(max_rows, most - coalesce(sum(s.backlog), 0)), 0) FROM outbox.status() s
+                     WHERE s.database = current_database());
+    END IF;
+    RETURN QUERY
+        SELECT b.conninfo, b.progress || jsonb_build_object(
+                   'protocol', 2, 'version', outbox.library_version(),
+                   'rows', max_rows, 'bytes', max_bytes, 'stream', current_setting('outbox.stream'),
+                   'keep', extract(epoch FROM CASE WHEN EXISTS (TABLE outbox.stream_loss) THEN '100 years'
+                                                   WHEN outbox.replay_needs_source() THEN 2 * b.keep
+                                                   ELSE b.keep END),
+                   'position', coalesce(pg_sequence_last_value('outbox.position'), 0), 'asked_at', now(),
+                   -- This is where outbox.jump_target() leads, too.
+                   'clock', least(1e6 * extract(epoch FROM now() - timestamptz '2026-01-01 UTC'), 4e15)::bigint,
+                   'configured_at', (SELECT s.configured_at FROM outbox.bridge_saved s),
+                   'queues', coalesce(b.progress->'queues', '0'))
+        FROM outbox.bridge_source b;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.bridge_report(with_health boolean, OUT report jsonb, OUT is_whole boolean)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    urgent CONSTANT integer := 1000;  -- A backfill may be waiting for so many outcomes.
+    outcomes jsonb;
+    reported bigint := 0;
+BEGIN
+    LOCK TABLE outbox.log IN ACCESS SHARE MODE;
+    is_whole := true;
+    IF EXISTS (SELECT FROM outbox.bridge_event) THEN
+        SELECT l.outcomes, l.events, l.is_whole INTO outcomes, reported, is_whole FROM outbox.bridge_list_outcomes() l;
+    END IF;
+    report := jsonb_build_object('erase', outbox.bridge_erasures(), 'configuration', (
+        SELECT encode(convert_to(own::text, 'UTF8'), 'hex')
+        FROM outbox.bridge_configuration() own, outbox.bridge_saved s, outbox.bridge_source b
+        WHERE own <> s.configuration
+           OR s.configured_at IS DISTINCT FROM (b.progress->>'source_configured_at')::timestamptz));
+    -- UNLISTED: only version 1.2.0 had a cursor here. Each event of its bridge has a given id, and a time or a refusal.
+    IF EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress ? 'cursor') THEN
+        report := report || jsonb_build_object('unlisted', (
+            SELECT true FROM outbox.log l LEFT JOIN outbox.delivery d ON d.position = l.position
+            WHERE l.id_given AND num_nonnulls(l.occurred_at, l.refusal) > 0
+              AND coalesce(d.state NOT IN ('d', 'x'), outbox.settled_at(l.position) IS NULL) LIMIT 1));
+    END IF;
+    -- VERSION: every kit stores the finding whole, so the source's health() knows this version after its own update.
+    IF with_health THEN
+        report := report || jsonb_build_object('finding', (
+            SELECT regexp_replace(to_jsonb(h)::text, '[^ -~]', '?', 'g')::jsonb FROM outbox.health() h LIMIT 1)
+            || jsonb_build_object('version', outbox.library_version()));
+    END IF;
+    report := jsonb_strip_nulls(report || jsonb_build_object(
+        'outcomes', outcomes, 'more', nullif(jsonb_strip_nulls(report) <> '{}' OR reported >= urgent, false),
+        'marks', (SELECT jsonb_agg(m ORDER BY m.stream) FROM outbox.stream_mark m),
+        -- A relay that has trouble with a stream keeps the lease, because only sending shows when that is over.
+        'claim', CASE WHEN EXISTS (
+            SELECT FROM outbox.status() s WHERE s.database = current_database()
+              AND (s.state NOT IN ('not connected', 'not running', 'invalid setting', 'lease expired')
+                   OR s.since > clock_timestamp() - interval '5 s')) THEN 2 ELSE 1 END));
+END $$;
+
 -- ---- sql/install/bridge/gaps.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'check_takeovers', '1.4.0');
 
+-- ---- sql/install/replay/takeovers.sql
+
+CREATE OR REPLACE FUNCTION outbox.takeover_request(
+    job outbox.replay_job, wanted text, after bigint, OUT conninfo text, OUT request jsonb)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    bridge outbox.bridge_source := (SELECT b FROM outbox.bridge_source b);
+BEGIN
+    -- outbox.health() knows the words "start a new replay".
+    IF bridge IS NULL THEN
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = 'the bridge was removed, and the replay needs its source';
+    ELSIF job.state = 'running' AND bridge.rewound_at > job.requested_at THEN
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = 'the source was set back during the replay; start a new replay when the sidecar has caught up';
+    END IF;
+    IF wanted = 'survey' AND (job.subject IS NOT NULL OR outbox.has_published(job.takeover_position)) THEN
+        wanted := 'details';
+    END IF;
+    conninfo := bridge.conninfo;
+    request := jsonb_strip_nulls(jsonb_build_object(
+        'replay', wanted, 'version', outbox.library_version(),
+        'source', bridge.progress->'source', 'receipt', bridge.progress#>'{receipt, id}',
+        'after', after, 'up_to', job.takeover_position, 'from_time', job.takeover_from_time, 'to_time', job.to_time,
+        'aggregate_type', encode(convert_to(job.aggregate_type, 'UTF8'), 'hex'),
+        'aggregate_id', encode(convert_to(job.aggregate_id, 'UTF8'), 'hex'),
+        'event_type', encode(convert_to(job.event_type, 'UTF8'), 'hex'),
+        'by_aggregate', job.takeover_by_aggregate));
+END $$;
+
 -- ---- sql/install/bridge/queues.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge_queue_request(
+    subscription integer, step text, token text, messages outbox.message[], nats_time timestamptz,
+    OUT conninfo text, OUT request text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+#variable_conflict use_variable
+DECLARE
+    loss outbox.subscription_loss;
+BEGIN
+    -- The rows of a copy are a cache, so a crash may lose them.
+    PERFORM set_config('synchronous_commit', 'off', true);
+    DELETE FROM outbox.subscription_loss l WHERE l.subscription = subscription RETURNING * INTO loss;
+    RETURN QUERY
+        SELECT b.conninfo, json_build_object('protocol', 2, 'version', outbox.library_version(),
+                                             'source', b.progress->'source', 'fill', json_build_object(
+            'step', step, 'token', nullif(token, ''), 'sidecar', b.progress->'sidecar',
+            'stream', s.stream, 'durable', s.durable, 'revision', s.revision, 'subject', s.subject,
+            'report', CASE WHEN step IN ('load', 'report') THEN outbox.bridge_queue_report(subscription) END,
+            'position', (SELECT p FROM outbox.subscription_position p
+                         WHERE p.subscription = subscription AND step = 'save'),
+            'loss', loss, 'nats_time', nats_time,
+            'messages', ARRAY(
+                SELECT (m.event_id, m.event_type, m.aggregate_type, m.aggregate_id, m.aggregate_version,
+                        to_jsonb(m.payload IS NOT NULL), m.data, m.headers, m.subject, m.stream, m.stream_sequence,
+                        m.published_at, m.attempt)::outbox.message
+                FROM unnest(messages) m)))::text
+        FROM outbox.bridge_source b, outbox.subscription s
+        WHERE s.id = subscription AND outbox.lease_state() = 'held';
+END $$;
 CALL outbox.fix_settings('outbox.bridge_queue_request');
 
 -- ---- sql/install/erase/erasures.sql
@@ -2250,6 +2393,33 @@ VALUES ('monitor', 'SELECT', 'erasures', '1.2.0');
 -- ---- sql/install/erase/queues.sql
 
 CALL outbox.copy_comments('outbox.queued_message', 'outbox.queued_bare');
+
+-- ---- sql/install/erase/bridge.sql
+
+CREATE OR REPLACE FUNCTION outbox.erase_ask_source(step jsonb) RETURNS jsonb
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    b record;
+    locks boolean;
+    ids jsonb;
+    trouble text;
+BEGIN
+    SELECT s.conninfo, s.state, s.last_error INTO b FROM outbox.bridge_status s;
+    IF b.state IS DISTINCT FROM 'active' THEN
+        RETURN jsonb_strip_nulls(jsonb_build_object('trouble', coalesce(b.last_error, 'the bridge is ' || b.state)));
+    END IF;
+    FOREACH locks IN ARRAY ARRAY[step @> '{"dry_run": false}', false] LOOP
+        BEGIN
+            ids := outbox.ask_source(b.conninfo, jsonb_build_object(
+                'protocol', 2, 'version', outbox.library_version(), 'aggregate', jsonb_build_object(
+                    'type', encode(convert_to(step->>'type', 'UTF8'), 'hex'),
+                    'id', encode(convert_to(step->>'id', 'UTF8'), 'hex'), 'lock', locks))::text);
+        EXCEPTION WHEN connection_exception THEN
+            trouble := CASE WHEN locks THEN 'a transaction on the source may still be open: ' ELSE '' END || SQLERRM;
+        END;
+    END LOOP;
+    RETURN jsonb_strip_nulls(jsonb_build_object('ids', ids, 'trouble', trouble));
+END $$;
 
 -- ---- sql/install/erase/erase.sql
 
@@ -2653,6 +2823,7 @@ BEGIN
         'erase_plan(step jsonb, OUT type text, OUT id text, OUT removed_until text, OUT ids bytea)',
         'erase_subjects(step jsonb) RETURNS TABLE (pattern text, is_own boolean)',
         'event_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record',
+        'filler_notifies() RETURNS boolean',
         'handler_is_usable(role oid, handler text) RETURNS boolean',
         'html_failing_messages() RETURNS text',
         'known_progress(OUT id integer, OUT lag interval, OUT rate double precision) RETURNS SETOF record',

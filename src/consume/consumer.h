@@ -52,7 +52,6 @@ typedef struct ConsumerSource
 	char token[40]; /* of the position; empty: none is loaded */
 	char trouble[OUTBOX_TEXT_SIZE]; /* why it is not */
 	char owner[48]; /* how the durable consumer names the source */
-	bool knows_left_consumers; /* its kit is new enough to send the next field */
 	int64 left_at_delivery; /* as in BrokerConsumeConfig */
 	int64 start_age_us; /* how long ago a queue with from_now was created; -1: it wants all messages */
 	int64 room; /* for further messages, as last heard */

@@ -90,7 +90,6 @@ take_answer(Consumer *consumer, const char *answer)
 	{
 		strlcpy(source->owner, outbox_spi_text(0, 4), sizeof(source->owner));
 		source->start_age_us = outbox_spi_is_null(0, 5) ? -1 : DatumGetInt64(outbox_spi_value(0, 5));
-		source->knows_left_consumers = !outbox_spi_is_null(0, 6);
 		source->left_at_delivery = DatumGetInt64(outbox_spi_value(0, 6));
 	}
 	outbox_consumer_commit();
@@ -155,7 +154,7 @@ outbox_consumer_source_load(Consumer *consumer, BrokerConsumeConfig *config)
 	/* The source's clock need not agree with ours. The time of the call can only make the beginning earlier. */
 	config->start_new = consumer->source.start_age_us >= 0;
 	consumer->from_time = asked_at - consumer->source.start_age_us;
-	config->wants_own_past = consumer->source.knows_left_consumers;
+	config->wants_own_past = true;
 	config->left_at_delivery = consumer->source.left_at_delivery;
 	return CONSUMER_LOADING_DONE;
 }

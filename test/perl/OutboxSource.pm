@@ -18,7 +18,7 @@ use OutboxCluster;
 use OutboxTest ();
 use PostgreSQL::Test::Utils;
 
-our @EXPORT = qw(new_source add_source source_conninfo source_sql kit_file run_kit);
+our @EXPORT = qw(new_source add_source source_conninfo source_sql kit_file kit_version run_kit);
 
 # The kit, where "make install" has put it.
 sub kit_file
@@ -27,6 +27,9 @@ sub kit_file
 
 	return "$share/extension/outbox-source.sql";
 }
+
+# A test that plays the sidecar names this version in its requests.
+sub kit_version { return (slurp_file(kit_file()) =~ /, version (\S+):/)[0] }
 
 # A running source. "app" is a producer and a consumer there, and "sidecar" may read.
 #   extra, allows_streaming, initdb, install_path    as for new_cluster()

@@ -26,6 +26,7 @@ END $$;
 COMMENT ON FUNCTION outbox.bridge_copy_queues IS
 'for the bridge''s worker: keeps a copy of each subscription of the source that is not paused';
 
+-- Without the key "notifies", the kit of 1.8.0 lets no handler listen.
 CREATE FUNCTION outbox.bridge_queue_report(subscription integer) RETURNS jsonb
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     SELECT to_jsonb(w) || jsonb_build_object(
@@ -47,7 +48,8 @@ BEGIN
     PERFORM set_config('synchronous_commit', 'off', true);
     DELETE FROM outbox.subscription_loss l WHERE l.subscription = subscription RETURNING * INTO loss;
     RETURN QUERY
-        SELECT b.conninfo, json_build_object('protocol', 2, 'source', b.progress->'source', 'fill', json_build_object(
+        SELECT b.conninfo, json_build_object('protocol', 2, 'version', outbox.library_version(),
+                                             'source', b.progress->'source', 'fill', json_build_object(
             'step', step, 'token', nullif(token, ''), 'sidecar', b.progress->'sidecar',
             'stream', s.stream, 'durable', s.durable, 'revision', s.revision, 'subject', s.subject,
             'report', CASE WHEN step IN ('load', 'report') THEN outbox.bridge_queue_report(subscription) END,

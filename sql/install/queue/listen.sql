@@ -1,6 +1,6 @@
 -- ------------------------------------------------ waking a queue's handlers
 -- A notification only spares a handler the wait for its next poll, so any of them may be lost.
--- The kit borrows all but listen() and filler_notifies().
+-- The kit borrows all but listen().
 
 -- It follows from the name, so that a listener outlasts a queue that is dropped and created again.
 CREATE FUNCTION outbox.queue_channel(queue text) RETURNS text LANGUAGE sql IMMUTABLE
@@ -40,9 +40,6 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.wake_queue IS 'for the worker of a queue: notifies its listeners of new messages';
 
-CREATE FUNCTION outbox.filler_notifies() RETURNS boolean LANGUAGE sql IMMUTABLE RETURN true;
-COMMENT ON FUNCTION outbox.filler_notifies IS 'true, because the workers have the version of the extension';
-
 -- A pooler tells its clients a process id of its own. Behind it, a LISTEN would stay in a session that others share.
 -- A listener that has stopped reading keeps the server's notifications, and can hold back VACUUM. The timeouts end it:
 -- tcp_user_timeout does so while the server is blocked in sending, where the other two have no effect.
@@ -55,7 +52,7 @@ BEGIN
     IF pid IS NULL THEN
         RAISE null_value_not_allowed USING MESSAGE = 'pid must not be null',
             HINT = 'Pass the process id that your driver got when it connected.';
-    ELSIF pid <> pg_backend_pid() OR pg_is_in_recovery() OR NOT outbox.filler_notifies() OR NOT outbox.may_notify() THEN
+    ELSIF pid <> pg_backend_pid() OR pg_is_in_recovery() OR NOT outbox.may_notify() THEN
         RETURN NULL;
     END IF;
     PERFORM set_config(timeout, '30s', false)

@@ -33,7 +33,8 @@ BEGIN
     END IF;
     conninfo := bridge.conninfo;
     request := jsonb_strip_nulls(jsonb_build_object(
-        'replay', wanted, 'source', bridge.progress->'source', 'receipt', bridge.progress#>'{receipt, id}',
+        'replay', wanted, 'version', outbox.library_version(),
+        'source', bridge.progress->'source', 'receipt', bridge.progress#>'{receipt, id}',
         'after', after, 'up_to', job.takeover_position, 'from_time', job.takeover_from_time, 'to_time', job.to_time,
         'aggregate_type', encode(convert_to(job.aggregate_type, 'UTF8'), 'hex'),
         'aggregate_id', encode(convert_to(job.aggregate_id, 'UTF8'), 'hex'),

@@ -11,7 +11,8 @@ use Test::More;
 
 my $source = new_source('source', allows_streaming => 1, extra => "listen_addresses = '127.0.0.1'");
 my %asked = (protocol => 2, rows => 10, bytes => 100_000, keep => 3600, position => 0, queues => 0, claim => 2,
-	sidecar => '00000000-0000-0000-0000-000000000001', name => 'test', more => JSON::PP::true, given => '{0,0}');
+	sidecar => '00000000-0000-0000-0000-000000000001', name => 'test', more => JSON::PP::true, given => '{0,0}',
+	version => kit_version());
 my $latest = 'FROM outbox.source_receipt r ORDER BY id DESC LIMIT 1';
 
 sub owner { return source_sql($source, 'owner', $_[0]) }

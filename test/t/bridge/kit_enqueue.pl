@@ -143,7 +143,8 @@ like(($node->psql('shop', 'CREATE EXTENSION outbox'))[2], qr/holds the kit/, 'an
 # The move from the kit to the extension, once the sidecar has published all and is stopped.
 source_sql($node, 'app', "SELECT outbox.inbox_accept('c', $id)");
 source_sql($node, 'sidecar', q{SELECT count(*) FROM outbox.source_read(jsonb_build_object('protocol', 2, 'rows', 10, 'bytes', 1000, 'keep', 60,
-	'position', 5000000000, 'sidecar', gen_random_uuid(), 'claim', 2, 'name', 'test'))});
+	'position', 5000000000, 'sidecar', gen_random_uuid(), 'claim', 2, 'name', 'test',
+	'version', (SELECT kit FROM outbox.source_version)))});
 source_sql($node, 'owner', 'UPDATE outbox.source_receipt SET claim = 0; DELETE FROM outbox.source_event');
 $node->safe_psql('shop', map { $_->{text} } grep { $_->{text} =~ /outbox_kit/ } blocks('docs/upgrading.md'));
 is(source_sql($node, 'app', "SELECT outbox.inbox_accept('c', $id), outbox.enqueue('a', 1, 'e', '{}') IS NOT NULL"),

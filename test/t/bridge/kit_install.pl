@@ -120,7 +120,7 @@ $second->finish;
 is($error, '', 'of two first runs, the second waits and succeeds');
 
 # A migration tool's reset keeps the schema of a later kit, and runs the first migration again.
-owner(q{UPDATE outbox.source_version SET kit = '1.100.0'});
+owner(q{UPDATE outbox.source_version SET kit = '10.0.0'});
 my $settings = q{SELECT current_user, current_setting('search_path'), current_setting('lock_timeout'),
 	current_setting('client_min_messages');};
 my ($status, $output, $warning) = $source->psql('shop',
@@ -128,7 +128,7 @@ my ($status, $output, $warning) = $source->psql('shop',
 	extra_params => [qw(-U migrator)]);
 
 is($status, 0, 'an older kit does not fail');
-like($warning, qr/WARNING: .*1\.100\.0/, 'it warns of the newer one');
+like($warning, qr/WARNING: .*10\.0\.0/, 'it warns of the newer one');
 like($output, qr/\A(migrator.*)\n\1\nt\z/, "it writes nothing, and leaves the transaction's settings alone");
 
 done_testing();

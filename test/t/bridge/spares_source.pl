@@ -17,7 +17,7 @@ add_source($node);
 
 # PostgreSQL shows this setting only on a TCP connection.
 my $request = q{jsonb_build_object('protocol', 2, 'rows', 1, 'bytes', 1, 'keep', 1, 'position', 0,
-	'sidecar', gen_random_uuid(), 'claim', 2, 'name', 'test')};
+	'sidecar', gen_random_uuid(), 'claim', 2, 'name', 'test', 'version', (SELECT kit FROM outbox.source_version))};
 my $timeout = $node->safe_psql(
 	'shop', "BEGIN; SELECT FROM outbox.source_read($request); SHOW tcp_user_timeout; ROLLBACK",
 	connstr => 'host=127.0.0.1 dbname=shop user=sidecar port=' . $node->port);
@@ -27,7 +27,7 @@ cmp_ok($timeout, '>', 0, 'the source ends a read whose page nobody receives');
 
 # The test is the sidecar here. It reads until nothing is new, and returns the last answer's stamp.
 my %asked = (protocol => 2, rows => 10, bytes => 1000, keep => 60, position => 0, queues => 0, claim => 2,
-	sidecar => '00000000-0000-0000-0000-000000000001', name => 'test', sweep => {});
+	sidecar => '00000000-0000-0000-0000-000000000001', name => 'test', sweep => {}, version => kit_version());
 
 sub catch_up
 {

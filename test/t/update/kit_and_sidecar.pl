@@ -1,5 +1,5 @@
-# A kit and a sidecar's volume of a release are updated, in both orders, while events wait at each stage.
-# Version 1.2.0 has another protocol, so its events wait until both are updated. Later ones need not.
+# A release's sidecar is updated on its volume, and then its kit. Events flow in between, except with the kit of 1.2.0,
+# which has another protocol. In the wrong order they wait for the sidecar's update, and none is lost.
 #
 # Runs for each release since 1.2.0.
 
@@ -113,21 +113,6 @@ sub capture_rows
 	return;
 }
 
-# The queue goes again, so that the database's dump is that of the kit.
-sub queue_follows_sidecar
-{
-	my ($step) = @_;
-
-	if ($step eq 'kit')
-	{
-		owner(q{SELECT outbox.subscribe_queue('OUTBOX', 'billing')});
-		return ok(wait_for_query($source, $db, q{SELECT bool_or(detail ~ 'sidecar is older') FROM outbox.health()}),
-			"$db: a queue says that the sidecar is too old");
-	}
-	ok(wait_for_query($source, $db, 'SELECT position > 0 FROM outbox.subscriptions'), "$db: the new one fills it");
-	return owner(q{SELECT outbox.unsubscribe('OUTBOX', 'billing', forget => true)});
-}
-
 sub keeper { return source_sql($source, 'keeper', $_[0], $db) }
 
 # Leaves a capture of the release, and a backfill that has stopped at a row that is too large.
@@ -207,10 +192,24 @@ sub idles_without_errors
 	  || diag($news->());
 }
 
+# Returns when the sidecar's error has named the remedy, and new events have not gone out.
+sub events_wait
+{
+	my ($remedy) = @_;
+	my $health = 'SELECT verdict, remedy FROM outbox.health()';
+
+	ok(wait_until(60, sub { sidecar_check($data) =~ /\Q$remedy/ }), "$db: the sidecar names the next step");
+	like(owner($health), qr/^critical\|\Q$remedy/m, "$db: so does the source") if $remedy =~ /^Update/;
+	write_events();
+	my $logged = "SELECT count(*) FROM outbox.events WHERE event_id = '$written[-1][0]'";
+
+	return ok(never_within(1, sub { sidecar($logged) ne '0' }), "$db: events wait");
+}
+
 sub refuses_empty_sidecar
 {
 	my $ask = q{SELECT answer FROM outbox.source_read(jsonb_build_object('protocol', 2, 'claim', 2, 'position', 0,
-		'sidecar', gen_random_uuid(), 'name', 'empty'))};
+		'sidecar', gen_random_uuid(), 'name', 'empty', 'version', (SELECT kit FROM outbox.source_version)))};
 
 	like(($source->psql($db, $ask))[2], qr/on its volume.*source_resend/, 'a sidecar without the volume is refused');
 	return like(owner("BEGIN; SELECT outbox.source_resend(); $ask; ROLLBACK"), qr/receipt/, 'until it is allowed');
@@ -265,11 +264,18 @@ my $accept = q{SELECT outbox.inbox_accept('billing', '00000000-0000-0000-0000-00
 my $stored = q{SELECT (SELECT string_agg(r::text, ' ') FROM outbox.routing r),
 	(SELECT string_agg(concat(event_id, position, publish_state), ' ' ORDER BY position) FROM outbox.events WHERE position <= %d)};
 
+sub add_source_of_release
+{
+	$source->safe_psql('postgres', "CREATE DATABASE $db OWNER owner");
+	owner(release_kit($from));
+	return owner($grants);
+}
+
 $source->safe_psql('postgres', 'CREATE ROLE keeper LOGIN');
 run_kit($source);
 source_sql($source, 'owner', $grants);
 
-foreach my $update ([qw(kit sidecar)], [qw(sidecar kit)])
+foreach my $update ([qw(sidecar kit)], [qw(kit sidecar)])
 {
 	my @order = @$update;
 	# Such an update must cope with lost answers, and with copies of the volume.
@@ -277,9 +283,7 @@ foreach my $update ([qw(kit sidecar)], [qw(sidecar kit)])
 
 	($nats, $db, $install, @written) = (OutboxNats->start, "$order[0]_first_" . $from =~ tr/./_/r, shift @installs);
 	$data = PostgreSQL::Test::Utils::tempdir_short() . '/volume';
-	$source->safe_psql('postgres', "CREATE DATABASE $db OWNER owner");
-	owner(release_kit($from));
-	owner($grants);
+	add_source_of_release();
 	source_sql($source, 'app', $accept, $db);
 
 	my $sidecar = start_sidecar("$release/outbox-sidecar");
@@ -321,19 +325,17 @@ foreach my $update ([qw(kit sidecar)], [qw(sidecar kit)])
 			is(sidecar($version), $install->{version}, "$db: the new one updates the volume");
 			$sidecar = interrupt_update($sidecar, "$copy.half") if $is_disturbed;
 		}
-		if ($has_protocol_1 && $step eq $order[0])
+		if ($step eq $order[1])
 		{
-			my $remedy = $step eq 'kit' ? 'Update the sidecar' : 'Run the outbox-source.sql';
-
-			write_events();
-			ok(wait_until(60, sub { sidecar_check($data) =~ /\Q$remedy/ }),
-				"$db: events wait, and the next step is named");
+			finish_copy() if $has_captures;
+			capture_rows();
+			insert_event();
+		}
+		elsif ($step eq 'kit' || $has_protocol_1)
+		{
+			events_wait($step eq 'kit' ? 'Update the sidecar' : 'Run the outbox-source.sql');
 			next;
 		}
-		queue_follows_sidecar($step) if $from eq '1.5.0' && $order[0] eq 'kit';
-		finish_copy() if $step eq 'kit' && $has_captures;
-		capture_rows() if $step eq 'kit';
-		insert_event() if $step eq 'kit' || $order[0] eq 'kit';
 		events_flow("$db, with the new $step");
 		idles_without_errors($sidecar, "$db, with only the new $step") if $step eq $order[0];
 		ok($before ne '' && sidecar($query) eq $before, "$db, with the new $step: the route and the log are kept");
@@ -360,6 +362,8 @@ foreach my $update ([qw(kit sidecar)], [qw(sidecar kit)])
 	is(source_sql($source, 'app', $accept, $db), 'f', "$db: the inbox remembers");
 	# The update that brings queues leaves this one privilege out.
 	owner('GRANT EXECUTE ON FUNCTION outbox.subscribe_queue TO app') if !$has_queues;
+	# The second run drops the objects that only the release has used.
+	run_kit($source, $db);
 	is(dump_of_kit($db), dump_of_kit('shop'), "$db: the kit and its privileges are those of a new one");
 	is($sidecar->finish('TERM'), 0, "$db: the sidecar stops");
 	if ($is_disturbed)
@@ -376,9 +380,10 @@ foreach my $update ([qw(kit sidecar)], [qw(sidecar kit)])
 # Two volumes of 1.3.0 work in turn, and the first one is updated.
 if ($from eq '1.3.0')
 {
-	($nats, $db, $install, @written) = (OutboxNats->start, 'shop', shift @installs);
+	($nats, $db, $install, @written) = (OutboxNats->start, 'in_turn', shift @installs);
 	my $volumes = PostgreSQL::Test::Utils::tempdir_short();
 
+	add_source_of_release();
 	foreach my $volume (qw(first second first))
 	{
 		$data = "$volumes/$volume";

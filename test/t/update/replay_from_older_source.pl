@@ -1,5 +1,5 @@
-# A kit or a sidecar before 1.8.0 keeps no positions on the source. A replay of those events is refused or warns as
-# it did, and names the first time that works.
+# A kit or a sidecar before 1.8.0 has kept no positions on the source. A replay of those events is refused or warns,
+# and names the first time that works.
 
 use strict;
 use warnings;
@@ -20,13 +20,10 @@ my $replays = 0;
 
 sub publish { put($source, 1, $_) foreach @_; return wait_finished($source) || die 'not published' }
 
-sub take_over
+sub install_kit
 {
-	my ($from, $to) = @_;
-
-	$from->stop;
-	$to->start;
-	return wait_bridge($to, 'postgres', q{state = 'active'}) || die 'no takeover';
+	source_sql($source, 'owner', release_kit($_[0]));
+	return source_sql($source, 'owner', q{SELECT outbox.grant_producer('app'), outbox.grant_bridge('sidecar')});
 }
 
 sub replayed
@@ -59,8 +56,7 @@ sub replace_sidecar
 	return wait_bridge($new, 'postgres', q{state = 'active'}) || die 'no takeover';
 }
 
-source_sql($source, 'owner', release_kit('1.7.0'));
-source_sql($source, 'owner', q{SELECT outbox.grant_producer('app'), outbox.grant_bridge('sidecar')});
+install_kit('1.7.0');
 bridge_to($new, 'postgres', $source);
 publish('a');
 replace_sidecar();
@@ -76,13 +72,18 @@ replace_sidecar();
 $time = is_refused(qr/kit was updated/, 'the new kit knows that it lacks the earlier positions');
 is(replayed("from_time => $time,"), 'c', 'and has the later ones, without a new grant');
 
+$new->safe_psql('postgres', 'SELECT outbox.unbridge()');
+wait_for_query($source, 'shop', q{SELECT count(*) = 0 FROM pg_stat_activity WHERE usename = 'sidecar'});
+source_sql($source, 'owner', 'DROP SCHEMA outbox CASCADE');
+install_kit('1.8.0');
 bridge_to($old, 'postgres', $source);
-$new->stop;
 publish('d');
-take_over($old, $new);
+$old->stop;
+run_kit($source);
+replace_sidecar();
 publish('e');
 replace_sidecar();
-$time = is_refused(qr/sidecar before 1\.8\.0/, 'it notices the events of an older sidecar');
+$time = is_refused(qr/sidecar before 1\.8\.0/, 'an updated kit remembers the events of an older sidecar');
 is(replayed("from_time => $time,"), 'e', 'and serves those after them');
 my ($begin) = ($new->psql('postgres', 'SELECT outbox.replay()'))[2] =~ /WARNING: +the replay begins at (.*)/;
 is("'$begin'", $time, 'a replay without a start warns');

@@ -1,6 +1,5 @@
-# A release's sidecar has a row for each event that is not finished. Its waiting events, dead letters and discards
-# survive an update, with the library or the SQL first, and a dump. Its SQL objects never get a run, which they would
-# take for one event.
+# A sidecar's waiting events, dead letters and discards survive an update and a dump. Before 1.8.0 it had a row for each
+# event that is not finished. Those SQL objects never get a run, which they would take for one event.
 #
 # Runs for each release since 1.2.0.
 
@@ -15,7 +14,7 @@ use Test::More;
 
 my $release = release_to_update();
 my $install = release_install($release);
-my @ways = qw(library_first sql_first dumped);
+my @ways = qw(updated dumped);
 my $nats = OutboxNats->start;
 my $source = new_source('source', kit => 0);
 my $node = new_cluster('sidecar', nats => $nats, install_path => $install->{path},
@@ -64,30 +63,22 @@ my %log = map { $_ => $node->safe_psql($_, $LOG) } @ways;
 
 system_or_bail('pg_dump', '-Fc', '--no-sync', '-f', $dump, '-d', $node->connstr('dumped'));
 install_current($install);
-
-# The release's bridge runs until this commits. Its library lacks the functions for runs.
-$node->safe_psql('sql_first', 'ALTER EXTENSION outbox UPDATE');
-is(($node->psql('sql_first', 'SELECT saved FROM outbox.bridge_status; BEGIN; SET LOCAL client_min_messages = error;
-	SELECT outbox.unbridge(); ROLLBACK'))[2], '', "the status and unbridge() work with the release's library");
-
 $node->restart;
 $node->safe_psql('postgres', 'DROP DATABASE dumped WITH (FORCE); CREATE DATABASE dumped');
 system_or_bail('pg_restore', '--exit-on-error', '-d', $node->connstr('dumped'), $dump);
 is($node->safe_psql('dumped', $LOG), $log{dumped}, 'the dump is restored whole');
 
-# The later kits stay, so they get outcomes with a key that they don't know.
+# The kits stay, except the one with another protocol.
 foreach my $db (@ways)
 {
 	owner($db, slurp_file(kit_file())) if $release eq '1.2.0';
 	write_events($db, ('later') x 20);
 }
-ok(wait_for_query($node, 'sql_first', q{SELECT count(published_at) = 20 FROM outbox.events WHERE event_type = 'later'}),
-	'with both updated, the bridge goes on');
-ok(never_within(1, sub { $node->safe_psql('library_first', $LOG) ne $log{library_first} }),
+ok(never_within(1, sub { $node->safe_psql('updated', $LOG) ne $log{updated} }),
 	"with the release's SQL objects, it stores nothing");
 unlike(slurp_file($node->logfile), qr/outbox bridge cannot read.*(?:function|column)/, 'and does not try');
 
-$node->safe_psql('library_first', 'ALTER EXTENSION outbox UPDATE');
+$node->safe_psql('updated', 'ALTER EXTENSION outbox UPDATE');
 $node->safe_psql('dumped', 'SELECT outbox.arm()');
 foreach my $db (@ways)
 {
