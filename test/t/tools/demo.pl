@@ -86,7 +86,7 @@ sub wrong_checks
 {
 	my ($commands) = @_;
 	my $script = <<~'SH' . $commands;
-		for file in lib demo_lib demo.d/invoicing; do . "$0/scripts/$file.sh"; done
+		for file in lib demo_lib demo_parts/invoicing; do . "$0/scripts/$file.sh"; done
 		export PGHOST=127.0.0.1 PGPORT=$1 PGUSER=postgres PGDATABASE=postgres
 		make_work_folder checks
 		SH
@@ -117,7 +117,7 @@ is_noticed('a kill that has missed the transaction', 'UPDATE killed SET xid = pg
 is_noticed('a failure for another reason', "UPDATE failed SET last_error = 'timeout'", 'failing event');
 
 # This handler commits its invoice before it takes the message, so the kill leaves that invoice behind.
-my $handler = slurp_file("$root/scripts/demo.d/handler.sql");
+my $handler = slurp_file("$root/scripts/demo_parts/handler.sql");
 $handler =~ s/^( +BEGIN .*?)^( +INSERT INTO invoices .*?\\;\n)/BEGIN \\; $2 COMMIT \\;\n$1/ms
   or die 'the handler has no INSERT to move';
 append_to_file("$folder/broken.sql", $handler);

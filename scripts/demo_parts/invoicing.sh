@@ -5,7 +5,7 @@
 # The tables have no unique keys, so that nothing but the queue prevents a second effect.
 
 HANDLERS=4
-HANDLER=$ROOT/scripts/demo.d/handler.sql
+HANDLER=$ROOT/scripts/demo_parts/handler.sql
 QUEUE=demo_invoices
 
 invoicing_sql() { sql -d invoicing "$@"; }
