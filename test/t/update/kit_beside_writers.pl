@@ -79,15 +79,14 @@ if (is_since($release, '1.5.0'))
 	owner(q{COMMIT PREPARED 'open'});
 }
 
-# The release's health() and listen() read tables that the new kit does not have.
+# The release's functions use tables that the new kit does not have.
 if (is_since($release, '1.6.0'))
 {
 	my $leftovers = q{SELECT count(*) FROM pg_class WHERE relkind = 'r' AND relname ~ '^source_.*_sidecar$'};
 
 	owner('DROP TABLE orders; DROP SCHEMA outbox CASCADE');
 	owner(release_kit($release));
-	owner(q{SELECT outbox.subscribe_queue('OUTBOX', 'billing')});
-	owner(q{BEGIN; SELECT outbox.health(); PREPARE TRANSACTION 'open'});
+	owner(q{BEGIN; TABLE outbox.source_older_sidecar; PREPARE TRANSACTION 'open'});
 	is(messages_of_kit(), '', 'the update does not wait for a transaction that has used a retired table');
 	owner(q{COMMIT PREPARED 'open'});
 	is(messages_of_kit() . owner($leftovers), '0', 'the next run drops such tables');
