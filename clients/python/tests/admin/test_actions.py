@@ -128,9 +128,13 @@ def test_the_parked_messages_of_a_handler_in_sql_are_retried_and_discarded(billi
     if not billing.sql("SELECT 1 FROM pg_extension WHERE extname = 'outbox'"):
         pytest.skip("the kit has no handlers in SQL")
     billing.sql("CREATE FUNCTION handle(outbox.message) RETURNS void LANGUAGE sql AS ''")
-    billing.sql("SET ROLE app; SELECT outbox.subscribe('OUTBOX', 'in_sql', 'handle'); RESET ROLE")
+    billing.sql("""
+        SET ROLE app;
+        SELECT outbox.subscribe('OUTBOX', 'in_sql', 'handle');
+        SELECT outbox.pause_subscription('OUTBOX', 'in_sql');
+        RESET ROLE""")
     try:
-        # No worker runs here, so the messages are parked by hand.
+        # The pause keeps the subscription's worker from handling the retry before the test has looked.
         billing.sql("""
             INSERT INTO outbox.parked_message (subscription, error_code, last_error, attempts,
                 message.event_id, message.aggregate_type, message.aggregate_id, message.event_type)
