@@ -18,7 +18,7 @@ my $node = new_cluster('main', initdb => [ '--encoding=UTF8', '--locale=C' ], ex
 listen_addresses = '127.0.0.1'
 max_connections = 50
 autovacuum = off
-outbox.workers = 0
+max_worker_processes = 0
 CONF
 my ($chromium) = grep { -x } map { ("$_/chromium-headless-shell", "$_/chromium") } split(/:/, $ENV{PATH});
 my ($oldest, $newest) = python_bins();
