@@ -22,8 +22,7 @@ async def serve_probes(workers: Sequence[Worker], address: str) -> asyncio.Serve
 
 async def _answer(workers: Sequence[Worker], reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """It waits for all headers, because closing a socket with unread data resets the connection."""
-    # The command's exit cancels the wait for a silent client, which asyncio would log as an error.
-    with closing(writer), suppress(OSError, EOFError, asyncio.LimitOverrunError, asyncio.CancelledError):
+    with closing(writer), suppress(OSError, EOFError, asyncio.LimitOverrunError):
         request = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), _SECONDS_FOR_REQUEST)
         status = _status(workers, request)
         head = f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
