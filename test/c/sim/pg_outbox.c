@@ -22,6 +22,7 @@
 #include "log/position.h"
 #include "log/routes.h"
 #include "log/standing.h"
+#include "log/version.h"
 #include "log/writer.h"
 #include "runtime/invalid_settings.h"
 #include "runtime/lock_waits.h"
@@ -425,6 +426,13 @@ outbox_standing_in_doubt(void)
 
 void
 outbox_standing_renew(void)
+{
+}
+
+/* ---------- src/log/version.c ---------- */
+
+void
+outbox_version_require(void)
 {
 }
 
