@@ -174,7 +174,7 @@ take_result(TopLink *link, PGresult *result)
 	else if (link->state == LINK_SETUP && status == PGRES_TUPLES_OK && !top_server_read(&link->server, result))
 	{
 		snprintf(message, sizeof(message),
-				 "database \"%s\" has no extension outbox, and no kit of 1.6.0 or newer: "
+				 "database \"%s\" has no extension outbox, and no kit with queues: "
 				 "connect to its sidecar if it has an older kit, or else run CREATE EXTENSION outbox",
 				 PQdb(link->connection));
 		take_error(link, message);
