@@ -104,7 +104,7 @@ sub all_calls
 	return map { _call_of($_) } split(/\n/, $node->safe_psql('postgres', <<'SQL'));
 SELECT concat_ws(E'\t', p.prokind, p.proname, p.provolatile <> 'v',
 	p.prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype) AND
-		(l.lanname = 'c' OR obj_description(p.oid) !~ '^part of' AND p.proname !~ '^adoption_'
+		(l.lanname = 'c' OR obj_description(p.oid) !~ '^(part of|retired)' AND p.proname !~ '^adoption_'
 			AND EXISTS (SELECT FROM outbox.privileges g WHERE g.object = p.proname)),
 	p.pronargdefaults,
 	(SELECT string_agg(CASE a.mode WHEN 'v' THEN 'VARIADIC ' ELSE '' END || coalesce(a.name, '') || ':' || a.type::regtype, E'\t' ORDER BY a.n)

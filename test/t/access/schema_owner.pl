@@ -10,7 +10,7 @@ use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-my $install = $ENV{OUTBOX_RELEASES} ? release_install('1.0.0') : undef;
+my $install = $ENV{OUTBOX_RELEASES} ? release_install(newest_release()) : undef;
 my $node = new_cluster('main', create_extension => 0, extra => 'outbox.workers = 0', $install ? (install_path => $install->{path}) : ());
 
 $node->safe_psql('postgres', 'CREATE ROLE owner; CREATE ROLE app; CREATE DATABASE fresh OWNER owner; CREATE DATABASE old OWNER owner');
