@@ -70,7 +70,10 @@ broker_configure(Broker *broker, const BrokerConfig *config)
 	{
 		if (broker->state == BROKER_OFFLINE)
 			broker_life_start(broker, true);
-		broker_watch_glance_soon(broker);
+		else if (broker->state == BROKER_CONNECTING)
+			broker->glance_at_us = broker_now_us(); /* The attempt may have looked already. */
+		else
+			broker_watch_glance_soon(broker);
 		return true;
 	}
 	settings = broker_settings_create(config);

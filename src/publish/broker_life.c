@@ -56,6 +56,7 @@ static void
 go_offline(Broker *broker, const char *text)
 {
 	broker_text(broker->offline_text, "%s", text);
+	broker->glance_at_us = BROKER_NEVER;
 	set_state(broker, BROKER_OFFLINE);
 }
 

@@ -192,6 +192,26 @@ test_pause_ends(void)
 	broker_destroy(broker, 2000);
 }
 
+/* The attempt to connect has already seen the stream, so a reload must cause another look. */
+static void
+test_reload_while_connecting(void)
+{
+	BrokerConfig config = base_config(&server);
+	Broker	   *broker = broker_create();
+	struct pollfd attempt_ends = {.fd = broker_fd(broker), .events = POLLIN};
+
+	server_api(&server, "$JS.API.STREAM.CREATE.GOES", "{\"name\":\"GOES\",\"subjects\":[\"goes.>\"]}");
+	config.stream = "GOES";
+	config.stream_subjects = "goes.>";
+	config.stream_create = false;
+	broker_configure(broker, &config);
+	ok(poll(&attempt_ends, 1, (int) slack(5000)) == 1, "an attempt ends, and nobody has taken its result");
+	server_api(&server, "$JS.API.STREAM.DELETE.GOES", "");
+	broker_configure(broker, &config);
+	ok(wait_text(broker, BROKER_ONLINE, "does not exist", 5000), "a reload meanwhile finds that the stream is gone");
+	broker_destroy(broker, 2000);
+}
+
 static void
 expect_refusal(Broker *broker, const char *subject, int size, const char *what)
 {
@@ -376,6 +396,7 @@ test_basics(void)
 	test_stream_limits();
 	test_stream_appears();
 	test_pause_ends();
+	test_reload_while_connecting();
 	test_headers();
 	test_refused_by_client();
 	test_window();
