@@ -287,7 +287,7 @@ count_blocks(DatabaseSource *source)
 	source->database->blocks = run_filtered(source, blocks_query, 7, first, filter->to_position);
 	source->database->has_payloads = cli_database_value(source->database, "SELECT 1 WHERE has_table_privilege('outbox.sent_payloads', 'SELECT')") != NULL;
 	if (PQntuples(source->database->blocks) > 0 && !source->database->has_payloads)
-		fprintf(stderr, "outbox-replay: warning: the keys of captured rows may change their order. Update the extension, and use a role with outbox.grant_reader()\n");
+		fprintf(stderr, "outbox-replay: warning: the keys of captured rows may change their order. Use a role with outbox.grant_reader()\n");
 	return source->database->blocks != NULL && (!outbox_replay_has_start(filter, source->behind) || check_start(source, first)) &&
 		check_takeovers(source, first);
 }

@@ -81,7 +81,7 @@ my $readable = q{
 	SELECT format('SELECT %L, outbox.%I();', p.proname, p.proname) FROM pg_proc p
 	WHERE p.pronamespace = 'outbox'::regnamespace AND p.pronargs = p.pronargdefaults AND p.prorettype <> 'trigger'::regtype
 	  AND has_function_privilege(p.oid, 'EXECUTE') AND has_function_privilege('pg_monitor', p.oid, 'EXECUTE')
-	  AND obj_description(p.oid, 'pg_proc') !~ '^retired'
+	  AND coalesce(obj_description(p.oid, 'pg_proc'), '') !~ '^retired'
 	UNION ALL
 	SELECT $$SELECT 'activity', query FROM pg_stat_activity WHERE backend_type <> 'client backend';$$};
 
