@@ -35,7 +35,6 @@ my $load = start_load($node, $db, rate => 100, aggregates => 20);
 # The SQL objects are newer than the library, as on a promoted standby that has missed its restart.
 
 make_version($install, $new, parts => [qw(script control)], script => <<'SQL');
-ALTER TABLE outbox.log ADD remark text;
 CREATE FUNCTION outbox.remark() RETURNS integer LANGUAGE sql AS 'SELECT 1';
 SQL
 my $mark = log_mark($node);
