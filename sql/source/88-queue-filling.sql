@@ -21,6 +21,8 @@ BEGIN
     INSERT INTO outbox.source_filler (subscription, token) VALUES (s.id, new_token)
     ON CONFLICT (subscription) DO UPDATE SET token = new_token;
     PERFORM outbox.source_note_report(s.id, report);
+    -- The worker acknowledges all up to this position, and the commit that stored it may not have reached the standby.
+    PERFORM set_config('synchronous_commit', 'on', true);
     RETURN jsonb_build_object(
         'token', new_token,
         'position', (SELECT p FROM outbox.subscription_position p WHERE p.subscription = s.id),
@@ -100,6 +102,8 @@ BEGIN
     END IF;
     -- If a crash loses anything but a position, the worker only loads again.
     PERFORM set_config('synchronous_commit', 'off', true);
+    -- A commit succeeds even if its wait for a standby is cancelled. Only a warning tells the sidecar of that.
+    SET LOCAL client_min_messages = warning;
     IF request->>'step' = 'load' THEN
         RETURN outbox.source_load(s, request->'report');
     END IF;

@@ -6,11 +6,12 @@
  * or from outbox.parked_message. Any error, also one at the commit, undoes all of it.
  * consumer_verdict() tells what follows. A failed batch only has messages tried alone.
  * If a message fails alone, fail() records the verdict in another transaction.
- * Acknowledgements follow the commit.
+ * Acknowledgements follow once the commit is durable.
  */
 #include "consume/consumer_store.h"
 
 #include "access/xact.h"
+#include "access/xlog.h"
 #include "mb/pg_wchar.h"
 #include "miscadmin.h"
 #include "parser/parse_func.h"
@@ -95,6 +96,8 @@ run_handler(const Consumer *consumer, ConsumerTry *try)
 void
 outbox_consumer_acknowledge(Consumer *consumer, const ConsumerTally *tally)
 {
+	bool is_durable = false;
+
 	pg_atomic_fetch_add_u64(&consumer->self->applied, tally->applied);
 	pg_atomic_fetch_add_u64(&consumer->self->duplicates, tally->duplicates);
 	pg_atomic_fetch_add_u64(&consumer->self->parked, tally->parked);
@@ -103,6 +106,10 @@ outbox_consumer_acknowledge(Consumer *consumer, const ConsumerTally *tally)
 		next = at->next;
 		if (!at->provisional)
 			continue;
+		/* A transaction that finishes no message may commit asynchronously, so it does not come here. */
+		if (!is_durable)
+			outbox_consumer_await_durable(consumer, XactLastCommitEnd);
+		is_durable = true;
 		broker_consume_finish(consumer->connection, at->message);
 		consumer_queue_done(&consumer->queue, at);
 	}

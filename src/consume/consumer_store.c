@@ -9,11 +9,14 @@
 #include "consume/consumer_store.h"
 
 #include "access/xact.h"
+#include "access/xlog.h"
 #include "catalog/pg_authid.h"
 #include "catalog/pg_type.h"
 #include "executor/executor.h"
 #include "mb/pg_wchar.h"
+#include "miscadmin.h"
 #include "pgstat.h"
+#include "replication/syncrep.h"
 #include "storage/ipc.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
@@ -24,6 +27,7 @@
 #include "consume/consumer_event.h"
 #include "runtime/clock.h"
 #include "runtime/lock_waits.h"
+#include "runtime/worker.h"
 
 /* A queue's worker stores up to this many messages in one transaction. Its row's batch_size is not used. */
 #define FILL_SIZE 500
@@ -81,6 +85,26 @@ void
 outbox_consumer_skip_flush(void)
 {
 	(void) set_config_option("synchronous_commit", "off", PGC_USERSET, PGC_S_SESSION, GUC_ACTION_LOCAL, true, 0, false);
+}
+
+/*
+ * A commit proves nothing, because a cancel or a shutdown just ends its wait for the standby. Here the worker ignores
+ * a cancel, so only the end of the process cuts the wait short.
+ */
+void
+outbox_consumer_await_durable(const Consumer *consumer, XLogRecPtr lsn)
+{
+	Assert(!IsTransactionState());
+	/* The rows of a sidecar are only a cache. Its source answers once it has waited for its own standbys. */
+	if (consumer->kind == OUTBOX_FILLS_SOURCE)
+		return;
+	pg_atomic_write_u64(alive_at, 0);
+	XLogFlush(lsn);
+	HOLD_INTERRUPTS();
+	SyncRepWaitForLSN(lsn, false);
+	RESUME_INTERRUPTS();
+	outbox_worker_check(0);
+	pg_atomic_write_u64(alive_at, outbox_clock_now());
 }
 
 /* The usual limit would end the worker. This one cancels only the commit. */
@@ -321,9 +345,9 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 	Oid			types[2] = {INT4OID, INT4OID};
 	Datum		values[2] = {Int32GetDatum(consumer->id), Int32GetDatum(consumer->revision)};
 
-	/* The session's own choice of speed must not cost what was acknowledged. */
+	/* A queue waits for the standbys, since any role may handle its messages. A handler's role may do without them, but not without the disk. */
 	if (synchronous_commit == SYNCHRONOUS_COMMIT_OFF)
-		SetConfigOption("synchronous_commit", "local", PGC_USERSET, PGC_S_SESSION);
+		SetConfigOption("synchronous_commit", consumer->kind == OUTBOX_FILLS_QUEUE ? "on" : "local", PGC_USERSET, PGC_S_SESSION);
 	outbox_consumer_begin(consumer, false);
 	outbox_consumer_run_own(&row_plan, "SELECT s.stream, s.durable, s.subject, coalesce(s.handler, ''), s.stream || '/' || s.durable, s.ordered, s.max_attempts,"
 									   " (pg_catalog.extract('epoch', s.ack_wait) * 1000)::integer, s.batch_size, 'outbox.message'::pg_catalog.regtype::oid,"
@@ -342,6 +366,8 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 	consumer->account.mark = config->mark;
 	consumer->account.reached = Max(config->reached, config->position);
 	outbox_consumer_commit();
+	/* The connection acknowledges all up to this position. The process that committed it may not have waited for the standbys. */
+	outbox_consumer_await_durable(consumer, GetFlushRecPtr(NULL));
 	config->durable = consumer->durable;
 	config->filter = consumer->subject;
 	config->ack_wait_ms = consumer->ack_wait_ms;

@@ -8,6 +8,7 @@
 #include "consume/consumer.h"
 #include "log/catalog.h"
 
+#include "access/xlogdefs.h"
 #include "executor/spi.h"
 
 /* A message in a transaction. */
@@ -54,6 +55,12 @@ extern void outbox_consumer_commit(void);
 /* Lets this transaction commit asynchronously. SQL can't, because outbox_consumer_run_own() undoes its settings. */
 extern void outbox_consumer_skip_flush(void);
 
+/*
+ * Returns once this much WAL is on disk, and on the standbys that the session's synchronous_commit asks for.
+ * Call it outside of transactions, before anything is acknowledged. It ends the process if that is told to end.
+ */
+extern void outbox_consumer_await_durable(const Consumer *consumer, XLogRecPtr lsn);
+
 /* Commits a transaction that has only notified. It raises an error if it would have to wait long for another NOTIFY. */
 extern void outbox_consumer_commit_notification(void);
 
@@ -71,7 +78,7 @@ extern void outbox_consumer_record_failure(const Consumer *consumer, const Consu
 /* Does work that calls no handler in a transaction, and acknowledges what it has assumed done. An error ends the process. */
 extern void outbox_consumer_record(Consumer *consumer, ConsumerTry *try, void (*work)(Consumer *, ConsumerTry *));
 
-/* Counts and acknowledges the messages that a committed transaction has assumed done. */
+/* Counts and acknowledges the messages that a committed transaction has assumed done, once that is durable. */
 extern void outbox_consumer_acknowledge(Consumer *consumer, const ConsumerTally *tally);
 
 /* Whether the message is no event, and is only to be acknowledged. */
