@@ -301,6 +301,7 @@ start_bridge(OutboxConsumers *consumers, Oid dboid, OutboxDatabase *shared, int6
 		return Min(next, process->not_before);
 	outbox_worker_prepare(&worker, "OutboxBridgeMain", "outbox bridge");
 	worker.bgw_main_arg = ObjectIdGetDatum(dboid);
+	memcpy(worker.bgw_extra, &changes, sizeof(changes));
 	if (outbox_pool_start(OUTBOX_WORKER_BRIDGE, dboid, &worker, &process->handle))
 	{
 		process->started = now;
