@@ -28,7 +28,8 @@ BEGIN
             (NOT s.paused AND (clock_timestamp() - r.reported_at <= '1 min') IS NOT TRUE,
              'queue_not_filled', format('has not been filled %s', coalesce('since ' || r.reported_at, 'yet')), NULL),
             (w.state <> 'active' AND w.last_error ^@ 'waits for its NATS consumer', 'consumer_in_use', w.last_error,
-             format('After a restore or a move, wait: this ends once the consumer has been idle for its ack_wait. '
+             format('If it has run before a restore or a move, wait: this ends once the consumer has been idle for '
+                    'its ack_wait. A new one never takes the consumer by itself. '
                     'A copy of a database needs its own NATS server or account. If nobody else needs the consumer, '
                     'run SELECT outbox.take_over_consumer(%L, %L); its present reader can then miss messages. '
                     'Only a new service may take another name, because that handles the whole stream again.',

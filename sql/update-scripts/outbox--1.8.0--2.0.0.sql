@@ -2007,6 +2007,9 @@ INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'alter_subscription
 
 -- ---- sql/install/consume/take_over.sql
 
+COMMENT ON FUNCTION outbox.take_over_consumer IS
+'lets a subscription use the NATS consumer of its name, although that belongs to another client or database.
+It applies only to the next connection of the subscription';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('consumer', 'EXECUTE', 'take_over_consumer', '1.4.0'), ('operator', 'EXECUTE', 'take_over_consumer', '1.4.0');
 
@@ -2043,6 +2046,119 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
 
 -- ---- sql/install/consume/health.sql
 
+CREATE OR REPLACE FUNCTION outbox.subscription_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+#variable_conflict use_column
+DECLARE
+    waits CONSTANT text := 'waits for its NATS consumer';
+    -- A sidecar's queues are those of its source, which reports them.
+    has_own_queues boolean := EXISTS (SELECT FROM outbox.queue);
+BEGIN
+    IF EXISTS (SELECT FROM outbox.subscription) THEN
+        RETURN QUERY
+            SELECT CASE WHEN s.state = 'paused' THEN 'subscription_paused'
+                        WHEN s.state <> 'not connected' OR starts_with(s.last_error, waits) IS NOT TRUE
+                        THEN 'subscription_stopped'
+                        -- A spare has the same subscriptions as the active sidecar, and must pass its check.
+                        WHEN s.last_error ~ 'by another database' AND EXISTS (SELECT FROM outbox.bridge_source)
+                        THEN 'subscription_standby'
+                        ELSE 'consumer_in_use' END,
+                   format('subscription %s/%s is %s%s%s', s.stream, s.durable, s.state, ' (since ' || s.since || ')',
+                          -- The view would show a handler's whole error to this function's owner.
+                          (SELECT ': ' || w.last_error FROM outbox.subscription_states() w
+                           JOIN outbox.subscription t USING (id)
+                           WHERE t.stream = s.stream AND t.durable = s.durable)),
+                   CASE s.state WHEN 'paused' THEN format('SELECT outbox.resume_subscription(%L, %L);', s.stream, s.durable)
+                       WHEN 'frozen' THEN format('Find out what has stopped process %s, such as a signal or a debugger, and let it continue.', s.pid)
+                       WHEN 'not connected' THEN CASE WHEN s.last_error ~ '^could not connect|Violation for Subscription'
+                           THEN outbox.stream_remedy(s.state, s.last_error)
+                           -- A sidecar gets the declared remedy of subscription_standby.
+                           WHEN s.last_error ~ 'by another database' AND EXISTS (SELECT FROM outbox.bridge_source)
+                           THEN NULL
+                           WHEN starts_with(s.last_error, waits)
+                           THEN format('If it has run before a restore or a move, wait: this ends once the consumer '
+                                       'has been idle for its ack_wait. A new one never takes the consumer by itself. '
+                                       'A copy of a database needs its own NATS server or account. If '
+                                       'nobody else needs the consumer, run SELECT outbox.take_over_consumer(%L, %L); '
+                                       'its present reader can then miss messages. Only a new service may take '
+                                       'another name, because that handles the whole stream again.',
+                                       s.stream, s.durable)
+                           WHEN s.last_error ~ '^no subject' THEN 'Correct the subject filter of the subscription.'
+                           WHEN s.last_error ~ 'another reader|Consumer Deleted|consumer was deleted'
+                           THEN 'The subscription connects again by itself. If this recurs, somebody else may be '
+                                'using its consumer, such as a restored copy of this server. Stop or disarm that copy.'
+                           ELSE 'Check that NATS is reachable, that the stream exists and most of its servers run, '
+                                'and that the NATS user may create consumers on it. The subscription keeps trying.'
+                           END END
+            FROM outbox.subscriptions s WHERE s.state <> 'active'
+                AND (s.state = 'paused'
+                     OR s.run_as IN (SELECT r.rolname FROM pg_roles r WHERE r.rolcanlogin OR s.handler IS NULL))
+                AND (s.handler IS NOT NULL OR has_own_queues)
+            UNION ALL
+            SELECT 'subscription_stopped',
+                   format('subscription %s/%s cannot start again: role "%s" was renamed or dropped, or can''t log in',
+                          s.stream, s.durable, s.run_as),
+                   format('As a superuser, replace ROLE by a login role in SELECT outbox.alter_subscription(%L, %L, '
+                          'run_as => ''ROLE'');', coalesce(s.route, s.stream), s.durable)
+            FROM outbox.subscription s
+            WHERE NOT s.paused AND s.handler IS NOT NULL
+              AND s.run_as NOT IN (SELECT r.rolname FROM pg_roles r WHERE r.rolcanlogin)
+            UNION ALL
+            SELECT 'subscription_stopped', format('subscription %s/%s (process %s) is in one transaction since %s%s', s.stream, s.durable, s.pid, a.xact_start,
+                                                  ', and waits for process ' || nullif(array_to_string(pg_blocking_pids(s.pid), ', '), '')),
+                   'End the transaction that its handler waits for, or see in pg_stat_activity what the handler does.'
+            FROM outbox.subscriptions s, LATERAL pg_stat_get_activity(coalesce(s.pid, 0)) a
+            WHERE a.xact_start < clock_timestamp() - CASE a.wait_event_type WHEN 'Lock' THEN least(outbox.lag_limit(), '10 s') ELSE outbox.lag_limit() END
+            UNION ALL
+            SELECT 'subscription_denied', format('subscription %s/%s: %s', s.stream, s.durable, w.last_error), NULL
+            FROM outbox.subscription s JOIN outbox.subscription_states() w USING (id)
+            WHERE w.pid IS NOT NULL AND w.last_error ~ 'Violation for Publish'
+              AND (s.handler IS NOT NULL OR has_own_queues)
+            UNION ALL
+            -- The column "waiting" would count all messages of a queue.
+            SELECT 'subscription_late',
+                   format('subscription %s/%s is %s behind; messages waiting: at least %s%s', s.stream, s.durable,
+                          date_trunc('second', s.lag), greatest(coalesce(s.pending + s.held, 0) + stored.count, 1),
+                          '; the oldest in the database is event ' || coalesce(stored.oldest, (
+                              SELECT (m.message).event_id FROM outbox.parked_message m
+                              WHERE m.subscription = t.id AND m.waits ORDER BY m.taken_at LIMIT 1))),
+                   NULL
+            FROM outbox.subscriptions s JOIN outbox.subscription t USING (stream, durable), LATERAL (
+                SELECT count(*), (array_agg(m.event_id ORDER BY m.taken_at))[1] AS oldest FROM (
+                    SELECT NULL::uuid AS event_id, m.taken_at FROM outbox.parked_message m
+                    WHERE m.subscription = t.id AND m.waits
+                    UNION ALL
+                    (SELECT m.event_id, m.taken_at FROM outbox.queued_ahead m WHERE m.subscription = t.id
+                     ORDER BY m.taken_at LIMIT 1000)) m
+            ) stored
+            WHERE s.lag > outbox.lag_limit() AND (s.handler IS NOT NULL OR has_own_queues)
+            UNION ALL
+            SELECT 'subscription_failing', format('subscription %s/%s has messages waiting for another attempt: %s; last error: %s', s.stream, s.durable, count(*),
+                       (array_agg(outbox.shown_failure(NULL, f.error_code, s.run_as, s.handler, f.stream_sequence)
+                                  || coalesce(' (event ' || f.event_id || ')', '')
+                                  ORDER BY f.failed_at DESC))[1]), NULL
+            -- Of a message that waits in the worker's memory, the database has only the sequence.
+            FROM (SELECT m.subscription, m.error_code, m.stream_sequence, m.failed_at, NULL::uuid AS event_id
+                  FROM outbox.subscription_failure m
+                  UNION ALL
+                  SELECT m.subscription, m.error_code, (m.message).stream_sequence, m.parked_at, (m.message).event_id
+                  FROM outbox.parked_message m WHERE m.due_at > '-infinity' AND m.waits) f
+            JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
+            UNION ALL
+            SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)),
+                   format(CASE WHEN max(p.attempts) = 0
+                          THEN 'They only waited behind another message. Run SELECT outbox.retry_parked(%1$L, %2$L);'
+                          ELSE 'List them with SELECT id, event_id, last_error FROM outbox.parked_messages '
+                          'WHERE (stream, durable) = (%1$L, %2$L); repair the handler, and run '
+                          'SELECT outbox.retry_parked(%1$L, %2$L); to give up the oldest failed one instead, run '
+                          'SELECT outbox.discard_parked(%1$L, %2$L, %3$s); SELECT outbox.retry_parked(%1$L, %2$L);' END,
+                          s.stream, s.durable, min(p.id) FILTER (WHERE p.attempts <> 0))
+                   || ' -- Under the policy skip, a retried message is handled after later ones of its aggregate.'
+            FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
+            WHERE NOT p.waits GROUP BY s.stream, s.durable;
+    END IF;
+END $$;
 CALL outbox.declare_reason('subscription_stopped', 'critical', found_by => 'outbox.subscription_findings',
     also_found_by => 'outbox.partition_findings',
     section => 'Consumer not connected', meaning => 'a subscription has no worker, role or connection, or it hangs',
@@ -2050,7 +2166,7 @@ CALL outbox.declare_reason('subscription_stopped', 'critical', found_by => 'outb
               'is free.');
 CALL outbox.declare_reason('consumer_in_use', 'critical', found_by => 'outbox.subscription_findings',
     section => 'Consumer in use', meaning => 'a subscription waits for a NATS consumer that may be somebody else''s',
-    remedy => 'Wait until the consumer is idle, or take it over if nobody else needs it.');
+    remedy => 'Take the consumer over if nobody else needs it. A new service can choose another name.');
 CALL outbox.declare_reason('subscription_standby', 'warning', found_by => 'outbox.subscription_findings',
     section => 'Consumer in use', meaning => 'a sidecar''s subscription waits while another database has its consumer',
     remedy => 'No action is needed if that is another sidecar of this source. Otherwise stop the consumer''s other '

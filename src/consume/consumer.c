@@ -217,7 +217,11 @@ start_connection(int64 now)
 	outbox_consumer_load(&consumer, &config);
 	if (consumer.kind == OUTBOX_FILLS_SOURCE && !load_from_source(&config, now))
 		return;
-	outbox_consumer_claim_load(&consumer, &config);
+	if (!outbox_consumer_claim_load(&consumer, &config))
+	{
+		connect_at = now + SPARE_US;
+		return;
+	}
 	if (is_first && consumer.kind == OUTBOX_CALLS_HANDLER)
 	{
 		outbox_consumer_begin(&consumer, false);

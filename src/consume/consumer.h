@@ -148,7 +148,7 @@ extern ConsumerAwaited outbox_consumer_account_note(Consumer *consumer, const Br
 extern void outbox_consumer_account_settle(Consumer *consumer, const BrokerConsumeStatus *status);
 
 /* consumer_claim.c: outside a transaction, call load before each connection, wait while it waits, and end when it runs. */
-extern void outbox_consumer_claim_load(Consumer *consumer, BrokerConsumeConfig *config);
+extern bool outbox_consumer_claim_load(Consumer *consumer, BrokerConsumeConfig *config);
 extern void outbox_consumer_claim_wait(Consumer *consumer, const BrokerConsumeStatus *status);
 extern void outbox_consumer_claim_end(Consumer *consumer);
 

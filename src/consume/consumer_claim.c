@@ -9,6 +9,7 @@
 
 #include "access/xlog.h"
 #include "catalog/pg_type.h"
+#include "mb/pg_wchar.h"
 #include "miscadmin.h"
 
 /* Runs a statement on the subscription's id, in a transaction of its own. */
@@ -40,10 +41,28 @@ load_left_consumer(const Consumer *consumer, BrokerConsumeConfig *config)
 	config->left_at_delivery = SPI_processed > 0 ? DatumGetInt64(outbox_spi_value(0, 1)) : -1;
 }
 
-void
+/* Adds a sidecar's source to the description. Returns false on a sidecar whose source has not answered yet. */
+static bool
+name_source(BrokerConsumeConfig *config)
+{
+	static SPIPlanPtr plan = NULL;
+
+	outbox_consumer_run_own(&plan, "SELECT substring(b.progress ->> 'source' FROM '^[0-9a-f-]{36}$') FROM outbox.bridge_source b", 0, NULL, NULL);
+	if (SPI_processed == 0)
+		return true;
+	if (outbox_spi_is_null(0, 1))
+		return false;
+	strlcat(config->description, BROKER_DESCRIPTION_SOURCE, sizeof(config->description));
+	strlcat(config->description, outbox_spi_text(0, 1), sizeof(config->description));
+	return true;
+}
+
+/* Returns false if the connection must wait, because a new subscription cannot yet tell whose spare it is. */
+bool
 outbox_consumer_claim_load(Consumer *consumer, BrokerConsumeConfig *config)
 {
 	static SPIPlanPtr plan = NULL;
+	bool may_connect = true;
 	Oid type = INT4OID;
 	Datum value = Int32GetDatum(consumer->id);
 
@@ -58,7 +77,12 @@ outbox_consumer_claim_load(Consumer *consumer, BrokerConsumeConfig *config)
 	config->seen_in_use = consumer->has_claim && !config->takes_over;
 	if (consumer->kind == OUTBOX_FILLS_QUEUE)
 		load_left_consumer(consumer, config);
+	else if (consumer->kind == OUTBOX_CALLS_HANDLER)
+		may_connect = name_source(config) || config->has_position || config->rewinds;
 	outbox_consumer_commit();
+	if (!may_connect)
+		outbox_consumer_say(consumer, "waits for the first answer of the sidecar's source");
+	return may_connect;
 }
 
 void
@@ -70,10 +94,12 @@ outbox_consumer_claim_wait(Consumer *consumer, const BrokerConsumeStatus *status
 	{
 		change_claim(consumer, &plan, "INSERT INTO outbox.subscription_claim VALUES ($1, false) ON CONFLICT DO NOTHING");
 		consumer->has_claim = true;
+	}
+	if (strncmp(consumer->self->last_error, status->waits_because, sizeof(consumer->self->last_error) - MAX_MULTIBYTE_CHAR_LEN) != 0)
 		ereport(LOG,
 				(errmsg("outbox consumer \"%s\" %s", consumer->name, status->waits_because),
-				 errhint("After a restore or a move, this ends by itself. Otherwise see docs/failures.md, \"Consumer in use\".")));
-	}
+				 errhint("After a restore or a move, this ends by itself. A new subscription needs another name, or outbox.take_over_consumer(). "
+						 "See docs/failures.md, \"Consumer in use\".")));
 	outbox_consumer_say(consumer, status->waits_because);
 }
 

@@ -27,6 +27,9 @@ typedef struct BrokerStreamMark
 /* Every description that a subscription gives a consumer begins like this. */
 #define BROKER_DESCRIPTION_PREFIX "outbox: "
 
+/* The description of a sidecar's subscription ends with this and the id of its source. */
+#define BROKER_DESCRIPTION_SOURCE ", sidecar of "
+
 /* What a stream could deliver again. */
 typedef enum BrokerStreamHistory
 {
@@ -40,8 +43,8 @@ typedef enum BrokerStreamHistory
 typedef struct BrokerConsumeConfig
 {
 	const char *durable;
-	char description[64]; /* names the owner in the durable consumer */
-	bool takes_over; /* replace the consumer even if somebody else uses it */
+	char description[128]; /* names the owner in the durable consumer */
+	bool takes_over; /* use the consumer even if it is somebody else's */
 	bool seen_in_use; /* somebody else has used it while the owner waited */
 	const char *filter;			/* NULL or "": all of the stream's subjects */
 	bool		has_position;

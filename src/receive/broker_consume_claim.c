@@ -1,10 +1,12 @@
 /*
  * broker_consume_claim.c
- *	  Waits until nobody else uses the durable consumer.
+ *	  Waits until the durable consumer is the subscription's to use.
  *
- * A subscription names its database in the consumer's description. Another name there
- * does not prove that the consumer is taken, because a dump, pg_upgrade and a recreated
- * database all change the name. So such a consumer is adopted once it has been quiet.
+ * A subscription names its database in the consumer's description. A dump and pg_upgrade
+ * change that name, so a subscription that has run before adopts a consumer with another
+ * name once it has been quiet. So does a sidecar with that of another sidecar of its source.
+ * Any other subscription cannot tell an owner that is away from one that is gone, and
+ * waits for outbox.take_over_consumer().
  *
  * An idle user has a request waiting. One with a backlog has none, but it receives,
  * acknowledges or reports progress within the ack wait. This file only reads from NATS.
@@ -28,6 +30,7 @@ typedef struct Usage
 	bool exists;
 	bool is_ours;
 	bool is_of_subscription;
+	bool is_adoptable; /* without an order to take it over */
 	int64_t ack_wait_us;
 	int64_t requests;
 	int64_t unacknowledged;
@@ -74,6 +77,23 @@ broker_consume_inherits(const BrokerConsumer *consumer, const jsConsumerInfo *in
 	return info->AckFloor.Consumer > 0 || info->Config->OptStartSeq > 0;
 }
 
+/* Returns whether a subscription on another sidecar of the owner's source has written the description. */
+static bool
+names_our_source(const BrokerConsumer *consumer, const jsConsumerInfo *info)
+{
+	const char *ours = strstr(consumer->config.description, BROKER_DESCRIPTION_SOURCE);
+	const char *theirs = is_described(info) ? strstr(info->Config->Description, BROKER_DESCRIPTION_SOURCE) : NULL;
+
+	return ours != NULL && theirs != NULL && strcmp(ours, theirs) == 0;
+}
+
+/* A rewind takes the position away, but leaves the record of the stream. */
+static bool
+has_run_before(const BrokerConsumeConfig *config)
+{
+	return config->has_position || config->stream_created_ns != 0;
+}
+
 /* Returns false if the server gives no answer, or if no subscription could use the consumer. */
 static bool
 ask_usage(BrokerConsumer *consumer, Usage *usage, char *error)
@@ -82,13 +102,15 @@ ask_usage(BrokerConsumer *consumer, Usage *usage, char *error)
 	BrokerSight sight = broker_consume_ask_durable(consumer, &info, error);
 	bool is_push;
 
-	*usage = (Usage) {.ack_wait_us = (int64_t) consumer->config.ack_wait_ms * 1000, .user = "another client"};
+	*usage = (Usage) {.is_adoptable = true, .ack_wait_us = (int64_t) consumer->config.ack_wait_ms * 1000, .user = "another client"};
 	if (sight != BROKER_SIGHT_SEEN)
 		return sight == BROKER_SIGHT_ABSENT;
 	usage->exists = true;
 	usage->is_of_subscription = is_described(info);
 	/* Releases before 1.4.0 wrote no description, so a position is their only record. */
-	usage->is_ours = broker_consume_names_us(consumer, info) || (consumer->config.has_position && !usage->is_of_subscription);
+	usage->is_ours = broker_consume_names_us(consumer, info) || (has_run_before(&consumer->config) && !usage->is_of_subscription);
+	/* A probe that was left behind keeps nobody's position. */
+	usage->is_adoptable = usage->is_ours || has_run_before(&consumer->config) || names_our_source(consumer, info) || broker_consume_is_probe(info);
 	/* The longer one counts, because a subscription shortens its consumer's ack wait while it recovers messages. */
 	if (info->Config->AckWait / 1000 > usage->ack_wait_us)
 		usage->ack_wait_us = info->Config->AckWait / 1000;
@@ -126,14 +148,14 @@ compare_filter(BrokerConsumer *consumer, bool *is_same, char *error)
 
 /* Tells the owner why the connection waits. */
 static void
-report(BrokerConsumer *consumer, const Usage *usage, bool filter_fits)
+report(BrokerConsumer *consumer, const Usage *usage)
 {
 	BrokerConsumeStatus *status = &consumer->status;
 
 	pthread_mutex_lock(&consumer->lock);
 	status->seen_in_use = consumer->config.seen_in_use;
-	if (!filter_fits)
-		broker_text(status->waits_because, WAITS "which has another filter and may belong to another client");
+	if (!usage->is_adoptable)
+		broker_text(status->waits_because, WAITS "which belongs to %s", usage->user);
 	else if (status->seen_in_use)
 		broker_text(status->waits_because, WAITS "which is in use by %s", usage->user);
 	else
@@ -146,10 +168,7 @@ report(BrokerConsumer *consumer, const Usage *usage, bool filter_fits)
 static int64_t
 quiet_needed_us(const Usage *usage, bool seen_in_use)
 {
-	/* An idle subscription always has a request waiting, but another client may pause between its requests. */
-	bool may_poll = !usage->is_of_subscription && usage->last_active_ns > 0;
-
-	return (seen_in_use || may_poll || usage->unacknowledged > 0) && usage->ack_wait_us > QUIET_US ? usage->ack_wait_us : QUIET_US;
+	return (seen_in_use || usage->unacknowledged > 0) && usage->ack_wait_us > QUIET_US ? usage->ack_wait_us : QUIET_US;
 }
 
 /* A consumer that disappears must stay away for as long, because its user may be creating it again. */
@@ -165,25 +184,38 @@ wait_until_quiet(BrokerConsumer *consumer, Usage *usage, char *error)
 		Usage before = *usage;
 		int64_t now_us = broker_now_us();
 		bool is_early = now_us - began_us < STALE_REQUEST_US;
-		bool filter_fits = true;
 		bool has_moved;
 
 		if (!ask_usage(consumer, usage, error))
 			return false;
-		if (usage->exists && !usage->is_of_subscription && !compare_filter(consumer, &filter_fits, error))
-			return false;
 		has_moved = usage->unacknowledged != before.unacknowledged || usage->last_active_ns != before.last_active_ns;
 		if ((has_moved && usage->exists) || (usage->requests > 0 && !is_early))
 			config->seen_in_use = true;
-		if (has_moved || usage->requests > 0 || usage->exists != before.exists || !filter_fits)
+		if (has_moved || usage->requests > 0 || usage->exists != before.exists || !usage->is_adoptable)
 			quiet_since_us = broker_now_us();
 		if (now_us - quiet_since_us >= quiet_needed_us(usage, config->seen_in_use))
 			return true;
-		report(consumer, usage, filter_fits);
+		report(consumer, usage);
 		broker_consume_pause(consumer, is_early ? QUIET_US / 4 : QUIET_US);
 	}
 	broker_text(error, "the connection was closed");
 	return false;
+}
+
+/*
+ * Decides whether an order to take the consumer over must replace it. Only a deletion ends the requests of its former
+ * user. An idle one that was made outside with the owner's filter stays, because the NATS user may not be permitted to
+ * create another.
+ */
+static bool
+decide_eviction(BrokerConsumer *consumer, const Usage *usage, char *error)
+{
+	bool has_our_filter = false;
+
+	if (usage->exists && !usage->is_of_subscription && usage->requests == 0 && !compare_filter(consumer, &has_our_filter, error))
+		return false;
+	consumer->evicts = !has_our_filter;
+	return true;
 }
 
 /*
@@ -196,8 +228,11 @@ broker_consume_claim(BrokerConsumer *consumer, bool *has_waited, char *error)
 	const BrokerConsumeConfig *config = &consumer->config;
 	Usage usage;
 
+	*has_waited = false;
 	if (!ask_usage(consumer, &usage, error))
 		return false;
-	*has_waited = !config->takes_over && !usage.is_ours && (usage.exists || config->seen_in_use);
+	if (config->takes_over)
+		return decide_eviction(consumer, &usage, error);
+	*has_waited = !usage.is_ours && (usage.exists || config->seen_in_use);
 	return !*has_waited || wait_until_quiet(consumer, &usage, error);
 }

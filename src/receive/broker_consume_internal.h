@@ -31,6 +31,7 @@ struct BrokerConsumer
 	jsCtx	   *js;
 	jsOptions	bounds;
 	bool		recovering;		/* messages of an earlier connection are still to be fetched again */
+	bool evicts; /* the consumer is taken over, and must be replaced unless it names the owner */
 	bool		is_at_limit;	/* the server has refused a configuration because of max_consumers */
 	uint64_t	accounted;		/* removals up to this sequence raise no doubt any more */
 	uint64_t	last_at_look;	/* the stream's last sequence at the previous look; 0: there was none */

@@ -215,7 +215,7 @@ see_to_position(BrokerConsumer *consumer, const jsConsumerInfo *info, bool clean
 {
 	BrokerConsumeConfig *config = &consumer->config;
 	/* What a work queue holds outside its consumer's filter is unhandled, however far that consumer has come. */
-	bool has_other_work = consumer->stream.facts.workqueue_retention && info != NULL && (config->takes_over || !is_like_ours(consumer, info));
+	bool has_other_work = consumer->stream.facts.workqueue_retention && info != NULL && (consumer->evicts || !is_like_ours(consumer, info));
 
 	if (has_other_work || (!config->has_position && config->rewinds))
 		config->position = 0;
@@ -374,8 +374,7 @@ take_over(BrokerConsumer *consumer, const jsConsumerInfo *info, char *error)
 	bool		retains = consumer->stream.facts.interest_retention || consumer->stream.facts.workqueue_retention;
 	bool		ahead = retains && is_ahead_of_owner(consumer, info);
 	bool		behind = (uint64_t) earlier((int64_t) info->Delivered.Stream, consumer->stream.extent.last_sequence) < consumer->config.position;
-	/* Only a deletion ends the requests of the consumer's former user. */
-	bool evicts = consumer->config.takes_over && !broker_consume_names_us(consumer, info);
+	bool evicts = consumer->evicts && !broker_consume_names_us(consumer, info);
 	bool fits;
 	bool		kept;
 

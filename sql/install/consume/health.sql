@@ -31,8 +31,9 @@ BEGIN
                            WHEN s.last_error ~ 'by another database' AND EXISTS (SELECT FROM outbox.bridge_source)
                            THEN NULL
                            WHEN starts_with(s.last_error, waits)
-                           THEN format('After a restore or a move, wait: this ends once the consumer has been idle for '
-                                       'its ack_wait. A copy of a database needs its own NATS server or account. If '
+                           THEN format('If it has run before a restore or a move, wait: this ends once the consumer '
+                                       'has been idle for its ack_wait. A new one never takes the consumer by itself. '
+                                       'A copy of a database needs its own NATS server or account. If '
                                        'nobody else needs the consumer, run SELECT outbox.take_over_consumer(%L, %L); '
                                        'its present reader can then miss messages. Only a new service may take '
                                        'another name, because that handles the whole stream again.',
@@ -120,7 +121,7 @@ CALL outbox.declare_reason('subscription_stopped', 'critical', found_by => 'outb
               'is free.');
 CALL outbox.declare_reason('consumer_in_use', 'critical', found_by => 'outbox.subscription_findings',
     section => 'Consumer in use', meaning => 'a subscription waits for a NATS consumer that may be somebody else''s',
-    remedy => 'Wait until the consumer is idle, or take it over if nobody else needs it.');
+    remedy => 'Take the consumer over if nobody else needs it. A new service can choose another name.');
 CALL outbox.declare_reason('subscription_standby', 'warning', found_by => 'outbox.subscription_findings',
     section => 'Consumer in use', meaning => 'a sidecar''s subscription waits while another database has its consumer',
     remedy => 'No action is needed if that is another sidecar of this source. Otherwise stop the consumer''s other '

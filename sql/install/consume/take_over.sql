@@ -36,7 +36,7 @@ COMMENT ON FUNCTION outbox.take_over_consumer_for IS
 CREATE FUNCTION outbox.take_over_consumer(stream text, durable text) RETURNS void
 LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.take_over_consumer IS
-'lets a subscription replace the NATS consumer of its name, even if that has another filter or somebody else uses it.
+'lets a subscription use the NATS consumer of its name, although that belongs to another client or database.
 It applies only to the next connection of the subscription';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES

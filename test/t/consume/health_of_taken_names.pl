@@ -37,8 +37,8 @@ sub other_filter
 	my $before = consumer_state($nats, 'S');
 
 	subscribe('s.customer');
-	ok(waits('postgres', 'another filter'), 'a subscription waits for an outside consumer with another filter');
-	reason('critical', 'consumer_in_use', 'another filter');
+	ok(waits('postgres', 'belongs to another client'), 'a subscription waits for an outside consumer');
+	reason('critical', 'consumer_in_use', 'belongs to another client');
 	ok(never_within(2, sub { sql('SELECT state FROM outbox.subscriptions') eq 'active' }), 'even if that is quiet');
 	is_deeply(consumer_state($nats, 'S'), $before, 'the consumer is untouched');
 	is_deeply([ fetch_outside($nats, 'S', 100, ack => 1) ], [ 21 .. 31 ], 'its client gets all its messages');
@@ -52,7 +52,10 @@ sub several_filters
 	create_stream('limits');
 	create_outside($nats, 'S', filter_subjects => [qw(s.a s.b)]);
 	subscribe();
-	ok(waits('postgres', 'another filter'), 'a list of filters is not taken for no filter');
+	publish(qw(s.a s.b s.c));
+	ok(waits('postgres', 'belongs to another client'), 'it waits for a consumer with a list of filters');
+	remedy('consumer_in_use', run => 1);
+	ok(handled(3), 'after the remedy, that list is not taken for no filter');
 	return end_case();
 }
 
@@ -70,25 +73,49 @@ sub same_filter
 
 	wait_until(30, sub { ask($nats, 'CONSUMER.INFO.S.d')->{num_waiting} == 1 }) or die 'no request waits';
 	sql(q{SELECT outbox.subscribe('S', 'd', 'public.handle', ack_wait => '2 s')});
-	ok(waits('postgres', 'is in use by another client'), 'it waits for an idle client with the same filter');
-	close($client);
-	shows(q{state = 'active'}, 'and adopts the consumer when that client has gone');
+	ok(waits('postgres', 'belongs to another client'), 'it waits for an idle client with the same filter');
+	remedy('consumer_in_use', run => 1);
+	shows(q{state = 'active'}, 'until the remedy');
 	publish(('s.a') x 3);
 	ok(handled(3), 'it continues where the client has stopped');
+	is(sql('SELECT sum(duplicates) FROM outbox.subscriptions'), 0, 'and nothing comes twice');
+	close($client);
 	return end_case();
 }
 
-sub polling_client
+sub stays_waiting
+{
+	my ($db) = @_;
+
+	return never_within(3, sub { sql_in($db, 'SELECT state FROM outbox.subscriptions') eq 'active' });
+}
+
+sub absent_client
 {
 	create_stream('limits');
-	publish(('s.a') x 5);
-	create_outside($nats, 'S', ack_wait => 3_600_000_000_000);
-	fetch_outside($nats, 'S', 1, ack => 1);
-	wait_until(30, sub { consumer_state($nats, 'S')->{ack_floor}{stream_seq} == 1 }) or die 'not acknowledged';
-	subscribe();
-	ok(waits('postgres', 'in use by another client'), 'it waits for a client that is between two fetches');
-	ok(never_within(3, sub { sql('SELECT state FROM outbox.subscriptions') eq 'active' }), 'for more than a second');
-	is_deeply([ fetch_outside($nats, 'S', 100, ack => 1) ], [ 2 .. 5 ], 'that client gets all its messages');
+	create_outside($nats, 'S', ack_wait => 1_000_000_000);
+	publish(('s.a') x 20);
+	sql(q{SELECT outbox.subscribe('S', 'd', 'public.handle', ack_wait => '1 s')});
+	ok(stays_waiting('postgres'), 'a new subscription leaves a consumer with its own filter to a client that is away');
+	is_deeply([ fetch_outside($nats, 'S', 100, ack => 1) ], [ 1 .. 20 ], 'that client gets all its messages');
+	is(sql('SELECT count(*) FROM effects'), 0, 'and the handler none');
+	$nats->api('CONSUMER.DELETE.S.d', '');
+	ok(handled(20), 'once the consumer is deleted, the subscription reads the whole stream');
+	return end_case();
+}
+
+sub absent_database
+{
+	begin_case('"retention": "workqueue"');
+	pause();
+	publish(('s.a') x 20);
+	sql_in('shadow', q{SELECT outbox.subscribe('S', 'd', 'public.handle', ack_wait => '1 s')});
+	ok(waits('shadow', 'belongs to another database'), 'a second database waits for one that is away');
+	sql_in('shadow', q{SELECT outbox.rewind_subscription('S', 'd', partial => true)});
+	ok(stays_waiting('shadow'), 'also after a rewind');
+	sql(q{SELECT outbox.resume_subscription('S', 'd')});
+	ok(handled(20), 'the first gets every message when it is back');
+	sql_in('shadow', q{SELECT outbox.unsubscribe('S', 'd'); TRUNCATE effects});
 	return end_case();
 }
 
@@ -100,11 +127,11 @@ sub second_database
 	sql(q{UPDATE gate SET open_up_to = 0});
 	publish(('s.a') x $backlog) if $backlog;
 	sql_in('shadow', q{SELECT outbox.subscribe('S', 'd', 'public.handle', ack_wait => '1 h')});
-	ok(waits('shadow', 'is in use by another database'), "a second database waits, with a backlog of $backlog");
+	ok(waits('shadow', 'belongs to another database'), "a second database waits, with a backlog of $backlog");
 	pause();
 	$node->restart;
 	publish(('s.a') x 40);
-	ok(waits('shadow', 'is in use by another database'), 'after a restart, it still knows of the first');
+	ok(waits('shadow', 'belongs to another database'), 'also after a restart, while the first is paused');
 	sql(q{UPDATE gate SET open_up_to = NULL; SELECT outbox.resume_subscription('S', 'd')});
 	ok(handled($backlog + 40), 'the first database gets every message');
 	is(sql_in('shadow', 'SELECT count(*) FROM effects'), 0, 'and the second none');
@@ -150,14 +177,28 @@ foreach my $program (undef, $ENV{NEWER_NATS_SERVER} || (), $ENV{OUTBOX_TEST_MATR
 	taking_turns();
 }
 
-polling_client();
+absent_client();
+absent_database();
 
-# A critical verdict would keep a spare from becoming ready.
-begin_case('"retention": "limits"');
-sql(q{SELECT outbox.alter_subscription('S', 'd', ack_wait => '2 s')});
-wait_until(30, sub { (consumer_state($nats, 'S')->{config}{ack_wait} // 0) == 2e9 }) or die 'the ack wait stays';
-bridge_to($node, 'shadow', new_source('source'));
-sql_in('shadow', q{SELECT outbox.subscribe('S', 'd', 'public.handle', ack_wait => '2 s')});
+my $subscribe = q{SELECT outbox.subscribe('S', 'd', 'public.handle', ack_wait => '2 s');};
+my $source = new_source('source');
+
+create_stream('limits');
+sql($subscribe);
+shows(q{position IS NOT NULL}, 'a database that is no sidecar has the consumer');
+pause();
+bridge_to($node, 'shadow', $source);
+sql_in('shadow', $subscribe);
+ok(waits('shadow', 'belongs to another database'), 'a sidecar does not take it for that of another sidecar');
+sql_in('shadow', q{SELECT outbox.unsubscribe('S', 'd')});
+end_case();
+
+# A critical verdict would keep a spare from becoming ready. Neither sidecar knows its source when it subscribes.
+create_stream('limits');
+sql(sprintf(q{BEGIN; SELECT outbox.bridge('%s'); %s COMMIT}, source_conninfo($source), $subscribe));
+shows(q{position IS NOT NULL}, 'a sidecar has the consumer');
+sql_in('shadow', sprintf(q{BEGIN; SELECT outbox.unbridge(); SELECT outbox.bridge('%s'); %s COMMIT},
+	source_conninfo($source), $subscribe));
 create_health_waits($node, 'shadow');
 reason('warning', 'subscription_standby', 'is in use by another database');
 unlike(reasons(), qr/critical (?:consumer|subscription)/, 'on a sidecar, the wait is only a warning');

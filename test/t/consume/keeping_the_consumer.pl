@@ -1,11 +1,12 @@
 # A subscription gets its NATS consumer without a further step wherever its database goes, and with the manual's
-# permissions: after an update, a new filter, a failover, a dump, a recreated database, and on a new sidecar.
+# permissions: after an update, a new filter, a failover, a dump, and on a new sidecar.
+# A recreated database is a newcomer, and follows the remedy.
 
 use strict;
 use warnings;
 
 use OutboxBridge;
-use OutboxDocs qw(blocks);
+use OutboxDocs qw(blocks page_text);
 use OutboxRelease;
 use OutboxRivals;
 use OutboxSource;
@@ -16,6 +17,7 @@ use Test::More;
 
 my $install = release_install('1.3.0');
 my ($permissions) = grep { /^permissions\b/ } map { $_->{text} } blocks('docs/connecting.md');
+my ($take_over) = page_text('docs/testing.md') =~ /`(SELECT outbox.take_over_consumer.*?)`/;
 
 sub users { my ($rules) = @_; return "users: [ { user: admin, password: a }\n{ user: outbox, password: o\n$rules } ]" }
 
@@ -30,6 +32,14 @@ sub subscribe
 	my ($db, $subject) = @_;
 
 	return sql_in($db, "SELECT outbox.subscribe('OUTBOX', 'd', 'public.handle', '$subject', ack_wait => '2 s')");
+}
+
+sub take_over
+{
+	my ($db, $owner) = @_;
+
+	ok(waits_for_consumer($node, $db, 'OUTBOX', "belongs to another $owner"), "$db waits for another $owner");
+	return sql_in($db, $take_over);
 }
 
 # One more message is published, and the database then has each one from this sequence on.
@@ -98,6 +108,7 @@ is_named('restored');
 sql('DROP DATABASE restored WITH (FORCE)');
 create_rival($node, 'app');
 subscribe('app', 'outbox.*.1.>');
+take_over('app', 'database');
 goes_on('app', $sequence + 1, 'in a recreated database, even with another filter');
 sql('DROP DATABASE app WITH (FORCE)');
 
@@ -107,6 +118,7 @@ foreach my $sidecar (qw(sidecar successor))
 	create_rival($node, $sidecar);
 	bridge_to($node, $sidecar, $source);
 	subscribe($sidecar, 'outbox.order.>');
+	take_over($sidecar, 'database') if $sidecar ne 'successor';
 	put($source, 1, 'placed');
 	wait_finished($source) or die 'the event is not published';
 	goes_on($sidecar, ++$sequence, "on a $sidecar");
@@ -121,6 +133,7 @@ $nats->api('CONSUMER.DELETE.OUTBOX.d', '');
 create_outside($nats, 'OUTBOX', filter_subject => 'outbox.order.>', ack_wait => 2_000_000_000, max_ack_pending => 100);
 create_rival($node, 'app');
 subscribe('app', 'outbox.order.>');
+take_over('app', 'client');
 goes_on('app', 1, 'with a consumer that was made for it, and whose small window it may not change');
 
 check_no_crash($node);

@@ -3,6 +3,7 @@
 use strict;
 use warnings;
 
+use OutboxRivals qw(consumer_state);
 use OutboxSubscribe;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
@@ -64,7 +65,9 @@ CONF
 		"ack_wait": 30000000000, "max_batch": 3, "max_expires": 20000000000, "max_bytes": 200}}));
 	publish_messages(map { [ 's.a', $_ % 2 ? "A: b\r\n" : '', 'x' x $_ ] } 1 .. 220);
 	subscribe();
+	sql(q{SELECT outbox.take_over_consumer('S', 'd')});
 	ok(handled(220), 'a durable consumer with limits of its own');
+	is(consumer_state($nats, 'S')->{config}{max_bytes}, 200, 'which it keeps');
 	in_order('its messages');
 	end_case();
 	$nats->stop;

@@ -10,6 +10,7 @@ use warnings;
 
 use OutboxDocs;
 use OutboxNode;
+use OutboxStreams qw(ask);
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
@@ -258,7 +259,12 @@ foreach my $page (grep { m{^(README\.md|docs/(?!reference))} && !$elsewhere{$_} 
 	{
 		$node->safe_psql($database, 'SELECT outbox.arm()') if $database =~ /_template$/;
 		is($node->safe_psql($database, q{SELECT outbox.flush('60 s')}), 't', "$page: what is enqueued in \"$database\" is published");
+		my @consumers = split(/\n/,
+			$node->safe_psql($database, q{SELECT stream || '.' || durable FROM outbox.subscriptions}));
+
 		$node->safe_psql('postgres', "DROP DATABASE $database WITH (FORCE)");
+		# The next page may use the same names.
+		ask($nats, "CONSUMER.DELETE.$_") foreach @consumers;
 	}
 }
 cmp_ok($run, '>=', 28, 'examples were run') unless %only;

@@ -205,13 +205,13 @@ foreach my $retention (qw(limits interest))
 
 # --------------------------------------------- a consumer that others have had
 
-$nats->tool('create', $_, lc($_) . '.>') foreach qw(USED DIRECT QUIET);
+$nats->tool('create', $_, lc($_) . '.>') foreach qw(USED DIRECT AWAY QUIET);
 send_events('used.a', 1 .. 20);
 create_rival(relay_node(), 'tests');
 relay_node()->safe_psql('tests', q{SELECT outbox.subscribe_queue('USED', 'd')});
 acknowledged('USED', 20);
 app(q{SELECT outbox.subscribe_queue('USED', 'd')});
-reason('critical', 'consumer_in_use', 'USED/d .* by another database');
+reason('critical', 'consumer_in_use', 'USED/d .* belongs to another database');
 my $remedy = remedy('consumer_in_use');
 like($remedy, qr/wait.*take_over_consumer.*another name[^.]* whole stream again/, 'the harmless remedy comes first');
 relay_node()->safe_psql('postgres', 'DROP DATABASE tests WITH (FORCE)');
@@ -245,16 +245,27 @@ send_events('direct.a', 1 .. 3);
 create_outside($nats, 'DIRECT');
 fetch_outside($nats, 'DIRECT', 2, ack => 1);
 acknowledged('DIRECT', 2);
-app(q{BEGIN; SELECT outbox.subscribe_queue('DIRECT', 'd'); SELECT outbox.take_over_consumer('DIRECT', 'd'); COMMIT});
+app(q{SELECT outbox.subscribe_queue('DIRECT', 'd')});
+reason('critical', 'consumer_in_use', 'DIRECT/d .* belongs to another client');
+remedy('consumer_in_use', run => 1);
 has_effects('a queue continues the durable of a direct consumer', 3);
 is(sql('SELECT doubts FROM outbox.subscriptions'), 0, 'in silence');
 app(q{SELECT outbox.unsubscribe('DIRECT', 'd'); TRUNCATE effects});
+
+create_outside($nats, 'AWAY');
+send_events('away.a', 1 .. 20);
+app(q{SELECT outbox.subscribe_queue('AWAY', 'd')});
+ok(never_within(3, sub { sql('SELECT count(*) FROM outbox.queued_message') > 0 }),
+	'a new queue leaves a consumer alone whose client is away');
+is_deeply([ fetch_outside($nats, 'AWAY', 100, ack => 1) ], [ 1 .. 20 ], 'that client finds all its events');
+app(q{SELECT outbox.unsubscribe('AWAY', 'd', forget => true)});
 
 # ------------------------------------------------ a full queue on a quiet stream
 
 # The worker's request for messages expires while it holds too many for another one. That usually takes 30 seconds.
 create_outside($nats, 'QUIET', filter_subject => 'quiet.a', max_expires => 300_000_000);
-app(q{SELECT outbox.subscribe_queue('QUIET', 'd', subject => 'quiet.a', max_waiting => 1)});
+app(q{BEGIN; SELECT outbox.subscribe_queue('QUIET', 'd', subject => 'quiet.a', max_waiting => 1);
+	SELECT outbox.take_over_consumer('QUIET', 'd'); COMMIT});
 shows(q{position IS NOT NULL}, 'a queue with a filter');
 send_events('quiet.a', 1 .. 760);
 wait_until(30, sub {
