@@ -681,6 +681,12 @@ BEGIN
     wanted.subject_template := coalesce(subject_template,
         lower(stream COLLATE "C") || CASE WHEN partitions > 1 THEN '.{partition}' ELSE '' END || '.{aggregate_type}.{event_path}');
     PERFORM outbox.check_route(wanted);
+    -- This is not part of outbox.check_route(), which must accept the routes that a source has saved.
+    IF strpos(stream, '%') > 0 AND outbox.routed_streams(stream) IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'stream must not contain a percent sign',
+            DETAIL = 'Before 2.9.16, nats-server cannot deliver messages under such a name.',
+            HINT = 'Choose a name without it.';
+    END IF;
     LOCK TABLE outbox.routing IN SHARE ROW EXCLUSIVE MODE;
     replaced := ARRAY(SELECT p FROM outbox.route_partitions p WHERE p.aggregate_type = aggregate_type);
     old_streams := (SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type);
@@ -1994,6 +2000,36 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'parked_messages',
 
 -- ---- sql/install/consume/subscribe.sql
 
+CREATE OR REPLACE FUNCTION outbox.check_subscription(
+    stream text, durable text, subject text, max_attempts integer, ack_wait interval, batch_size integer)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF stream !~ '^[!-~]{1,255}$' OR stream ~ E'[.*>/\\\\]' OR durable !~ '^[!-~]{1,255}$' OR durable ~ E'[.*>/\\\\]'
+        OR length(stream) + length(durable) > 250 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'stream and durable must be ASCII names without spaces, dots, wildcards or slashes',
+            DETAIL = 'Together they may have at most 250 characters.';
+    END IF;
+    -- Those servers put both names into the format string of a message's reply subject.
+    IF strpos(stream || durable, '%') > 0 AND NOT EXISTS (
+        SELECT FROM outbox.subscription s WHERE $1 COLLATE "C" IN (s.stream, s.route) AND s.durable = $2 COLLATE "C")
+    THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'stream and durable must not contain a percent sign',
+            DETAIL = 'Before 2.9.16, nats-server cannot deliver messages under such a name.',
+            HINT = 'Choose a name without it.';
+    END IF;
+    IF subject ~ E'\\s' OR subject ~ E'(^|\\.)(\\.|$)' OR length(subject) > 1024 THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a subject', subject);
+    END IF;
+    -- libnats writes these into JSON without escaping them.
+    IF concat(stream, durable, subject) ~ E'["\\\\]' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'stream, durable and subject must not contain a double quote or a backslash',
+            DETAIL = 'The NATS client cannot send them to the server.', HINT = 'In a subject, match such a token with *.';
+    END IF;
+    IF max_attempts < 1 OR batch_size NOT BETWEEN 1 AND 1000 OR ack_wait NOT BETWEEN '1 s' AND '1 hour' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'an argument is out of its range',
+            DETAIL = 'max_attempts must be at least 1, batch_size 1 to 1000, and ack_wait 1 second to 1 hour.';
+    END IF;
+END $$;
 CALL outbox.fix_settings('outbox.subscribe_for');
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription}'::name[]);

@@ -25,6 +25,14 @@ BEGIN
         RAISE invalid_parameter_value USING MESSAGE = 'stream and durable must be ASCII names without spaces, dots, wildcards or slashes',
             DETAIL = 'Together they may have at most 250 characters.';
     END IF;
+    -- Those servers put both names into the format string of a message's reply subject.
+    IF strpos(stream || durable, '%') > 0 AND NOT EXISTS (
+        SELECT FROM outbox.subscription s WHERE $1 COLLATE "C" IN (s.stream, s.route) AND s.durable = $2 COLLATE "C")
+    THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'stream and durable must not contain a percent sign',
+            DETAIL = 'Before 2.9.16, nats-server cannot deliver messages under such a name.',
+            HINT = 'Choose a name without it.';
+    END IF;
     IF subject ~ E'\\s' OR subject ~ E'(^|\\.)(\\.|$)' OR length(subject) > 1024 THEN
         RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a subject', subject);
     END IF;

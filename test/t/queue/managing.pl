@@ -75,6 +75,21 @@ is( states(
 		q{'S', 'q', 'nobody'}),
 	'22004 22023 22023 22023 22023 22023 42704',
 	'wrong arguments are refused');
+is(states(q{outbox.subscribe_queue('S', 'tax20%')}, q{outbox.subscribe_queue('S%', 'q')}), '22023 22023',
+	'so are new names with a percent sign, which nats-server 2.9 cannot serve');
+is(states(q{outbox.subscribe('S', 'tax20%', 'handle')}, q{outbox.route('tax', 'TAX20%')}), '22023 22023',
+	'also for a subscription and a route') if !with_kit();
+is( sql(q{BEGIN; SELECT FROM outbox.subscribe_queue('S', 'tax20');
+	UPDATE outbox.subscription SET durable = 'tax20%' WHERE durable = 'tax20';
+	UPDATE outbox.queue SET name = 'tax20%' WHERE name = 'tax20';
+	SELECT FROM outbox.subscribe_queue('S', 'tax20%', max_attempts => 3);
+	SELECT max_attempts FROM outbox.subscriptions WHERE stream = 'S';
+	SELECT FROM outbox.unsubscribe('S', 'tax20%');
+	SELECT count(*) FROM outbox.subscriptions WHERE stream = 'S'; ROLLBACK}) =~ s/\s+/ /gr =~ s/^ //r,
+	'3 0', 'a queue that already has such a name can be changed and removed');
+is( sql(q{BEGIN; SELECT FROM outbox.route('tax', 'TAX20'); UPDATE outbox.routing SET stream = 'TAX20%';
+	SELECT outbox.route('tax', 'TAX20%', 'tax.{event_type}'), outbox.unroute('tax'); ROLLBACK}) =~ s/^\s+//r,
+	'{TAX20%}|t', 'and so can a route') if !with_kit();
 is( states(
 		map { "set_config('role', 'other', true); SELECT outbox.$_" } "subscribe_queue($queue)",
 		"subscribe_queue($queue, 'other')", q{subscribe_queue('S', 'q', 'app')}, "unsubscribe($queue)",
