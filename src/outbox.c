@@ -21,6 +21,7 @@
 #include "control/launcher.h"
 #include "control/overloads.h"
 #include "log/database.h"
+#include "log/restore_record.h"
 #include "log/standing.h"
 #include "relay/session.h"
 #include "runtime/invalid_settings.h"
@@ -167,6 +168,7 @@ _PG_init(void)
 	outbox_config_check_start();
 
 	outbox_shmem_install();
+	outbox_restore_record_install();
 	/* The first one is called last: others may still enqueue when the transaction is about to commit. */
 	RegisterXactCallback(outbox_feed_xact_callback, NULL);
 	RegisterXactCallback(outbox_wishes_xact_callback, NULL);

@@ -163,7 +163,23 @@ UPDATE outbox.identity SET version = '2.0.0' WHERE version = '1.8.0';
 
 -- ---- sql/install/log/identity.sql
 
+CREATE FUNCTION outbox.restores() RETURNS text LANGUAGE c STABLE AS 'MODULE_PATHNAME', 'outbox_restores';
+COMMENT ON FUNCTION outbox.restores() IS 'a token for each time that this data directory has started from a backup';
+CREATE OR REPLACE FUNCTION outbox.identify() RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    WITH earlier AS (DELETE FROM outbox.identity WHERE true RETURNING database, note)
+    INSERT INTO outbox.identity (database, system, major, note, version)
+    SELECT d.oid, s.system_identifier, current_setting('server_version_num')::integer / 10000,
+           CASE WHEN strpos(known.tokens, outbox.restores()) > 0 THEN known.tokens
+                ELSE nullif(concat(outbox.restores(), known.tokens), '') END,
+           (SELECT e.extversion FROM pg_extension e WHERE e.extname = 'outbox')
+    FROM pg_database d, pg_control_system() s,
+         LATERAL (SELECT max(e.note) FROM earlier e WHERE e.database = d.oid) known (tokens)
+    WHERE d.datname = current_database();
+$$;
 CALL outbox.fix_settings('outbox.not_armed_because');
+COMMENT ON FUNCTION outbox.disarm(text) IS
+'marks this database as a copy, which publishes nothing until outbox.arm(). Use it in a disk snapshot, or in an original that is being replaced.
+Events that were already sent are not recalled. The call is logged, and returns false if the database was already disarmed';
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{arm, disarm}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'not_armed_because'), ('monitor', 'SELECT', 'identity');
 

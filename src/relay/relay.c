@@ -183,7 +183,7 @@ look_at_standing(char *reason)
 
 	outbox_store_begin(&relay);
 	standing = outbox_standing(reason);
-	if (standing == OUTBOX_STANDING_GOOD)
+	if (standing != OUTBOX_STANDING_OTHER_VERSION)
 		outbox_standing_renew();
 	outbox_store_end(&relay);
 	return standing;

@@ -193,6 +193,7 @@ sub recover
 		$databases{$name} = set_back($then, $databases{$name}, 'forgotten');
 		# It has also forgotten that it archived under its new name.
 		$databases{$name}{refusals}{'may not belong'} = 1 if $then->{is_renamed};
+		sql($name, 'SELECT outbox.arm()') if !$as_standby;
 	}
 	return;
 }

@@ -8,19 +8,27 @@ CREATE TABLE outbox.identity (
     major    integer     NOT NULL,           -- PostgreSQL's version when the row was written: pg_upgrade makes another system
     armed_at timestamptz NOT NULL DEFAULT pg_catalog.clock_timestamp(),
     armed_by name        NOT NULL DEFAULT session_user,
-    note     text,
+    note     text,                           -- in a database's own row: outbox.restores() whenever it was armed
     version  text                            -- of the extension when the row was written; NULL: 1.0.0
 );
 -- Without a key: nothing that a restore brings may be refused.
 ALTER TABLE outbox.identity REPLICA IDENTITY FULL;
 COMMENT ON TABLE outbox.identity IS 'the database that events may be published from; one that finds another row here, or more than its own, is a copy: see outbox.arm()';
 
+CREATE FUNCTION outbox.restores() RETURNS text LANGUAGE c STABLE AS 'MODULE_PATHNAME', 'outbox_restores';
+COMMENT ON FUNCTION outbox.restores() IS 'a token for each time that this data directory has started from a backup';
+
+-- Earlier tokens stay, because a standby that has followed this server through a restore has only those.
 CREATE FUNCTION outbox.identify() RETURNS void LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-    DELETE FROM outbox.identity WHERE true;
-    INSERT INTO outbox.identity (database, system, major, version)
+    WITH earlier AS (DELETE FROM outbox.identity WHERE true RETURNING database, note)
+    INSERT INTO outbox.identity (database, system, major, note, version)
     SELECT d.oid, s.system_identifier, current_setting('server_version_num')::integer / 10000,
+           CASE WHEN strpos(known.tokens, outbox.restores()) > 0 THEN known.tokens
+                ELSE nullif(concat(outbox.restores(), known.tokens), '') END,
            (SELECT e.extversion FROM pg_extension e WHERE e.extname = 'outbox')
-    FROM pg_database d, pg_control_system() s WHERE d.datname = current_database();
+    FROM pg_database d, pg_control_system() s,
+         LATERAL (SELECT max(e.note) FROM earlier e WHERE e.database = d.oid) known (tokens)
+    WHERE d.datname = current_database();
 $$;
 COMMENT ON FUNCTION outbox.identify() IS 'part of outbox.arm(): rewrites outbox.identity';
 SELECT outbox.identify();
@@ -151,7 +159,7 @@ BEGIN
     RETURN true;
 END $$;
 COMMENT ON FUNCTION outbox.disarm(text) IS
-'marks this database as a copy, which publishes nothing until outbox.arm(). Use it in a copied data directory, or in an original that is being replaced.
+'marks this database as a copy, which publishes nothing until outbox.arm(). Use it in a disk snapshot, or in an original that is being replaced.
 Events that were already sent are not recalled. The call is logged, and returns false if the database was already disarmed';
 
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{arm, disarm}'::name[]);

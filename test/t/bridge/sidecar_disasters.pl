@@ -59,6 +59,8 @@ $sidecar->backup('base');
 $from_backup->init_from_backup($sidecar, 'base');
 goes_on_and_dies();
 $from_backup->start;
+ok(wait_state($from_backup, 'postgres', 'not armed', timeout => 60), 'a restored backup is not armed');
+$from_backup->safe_psql('postgres', 'SELECT outbox.arm()');
 takes_over($from_backup, 'restored from a backup');
 
 # ------------------------------------------------------------------ a dump

@@ -40,6 +40,7 @@ sub copy_takes_last_message
 	await_requests(0);
 	$copy->init_from_backup($node, $name);
 	$copy->start;
+	$copy->safe_psql('postgres', 'SELECT outbox.arm()');
 	await_requests(1);
 	resume();
 	await_requests(2);

@@ -46,6 +46,7 @@ $node->stop;
 my $restored = PostgreSQL::Test::Cluster->new('restored');
 $restored->init_from_backup($node, 'base');
 $restored->start;
+$restored->safe_psql('postgres', 'SELECT outbox.arm()');
 prepare_publishing($restored, $nats);
 ok(handled(500), 'a restored backup handles the later messages again');
 cmp_ok(sql('SELECT count(DISTINCT xmin::text) FROM effects'), '<', 400, 'in batches');

@@ -1,6 +1,6 @@
 # Copies that aren't dumps: by template, by logical replication, by a base backup. None
-# publishes before outbox.arm(), but for the base backup, which can't be told from a
-# failover: outbox.disarm() is for that.
+# publishes before outbox.arm(), but for a base backup that first starts without the
+# library: outbox.disarm() is for that.
 
 use strict;
 use warnings;
@@ -184,8 +184,8 @@ is_stored_once($nats, 'once', ids_of($node, 'sub', q{aggregate_type IN ('replica
 is(stored(), $stored + 25, 'and nothing else');
 
 ##########################################################################
-# A base backup beside its original: the same for all that anybody can see. Started
-# without the library it can be disarmed.
+# A base backup beside its original. Without the library nothing records its start,
+# but it can be disarmed.
 
 sql_in('sub', 'SELECT outbox.pause()');
 enqueue('sub', 5, 'pending');
@@ -194,7 +194,7 @@ my $copy = PostgreSQL::Test::Cluster->new('copy');
 $copy->init_from_backup($node, 'backup');
 $copy->append_conf('postgresql.conf', "shared_preload_libraries = ''");
 $copy->start;
-is(why_not_armed($copy, 'sub'), '', 'a base backup is armed');
+is(why_not_armed($copy, 'sub'), '', 'a base backup that starts without the library is armed');
 is($copy->safe_psql('sub', q{SELECT outbox.resume(), outbox.disarm('copy')}), 't|t', 'it can be disarmed before it begins');
 $copy->append_conf('postgresql.conf', "shared_preload_libraries = 'outbox'");
 $copy->restart;

@@ -3,7 +3,6 @@
 use strict;
 use warnings;
 
-use OutboxDocs;
 use OutboxTest;
 use Test::More;
 
@@ -93,11 +92,9 @@ $again->stop;
 my $plain = restore('plain', '');
 cmp_ok(next_position($plain), '>', $highest, 'a base backup that keeps its timeline jumps, too');
 
-# The README warns of this exception: nobody has called arm() on this copy by pg_basebackup.
-my $from_copy = $plain->safe_psql($db, $enqueue);
-ok(wait_until(60, sub { grep { $_->{msg_id} eq $from_copy } $nats->dump('OUTBOX') }),
-	'a physical copy publishes into the stream of its original');
-like(page_text($_), qr/except.*physical copy.*pg_basebackup/, "as $_ says") foreach 'README.md', 'docs/concepts.md';
+$highest = $plain->safe_psql($db, $last);
+$plain->safe_psql($db, 'SELECT outbox.arm()');
+cmp_ok(next_position($plain), '>', $highest + 1, 'and again when it is armed');
 
 check_no_crash($_) foreach $node, $promoted, $again, $plain;
 done_testing();

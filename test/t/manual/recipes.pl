@@ -151,6 +151,7 @@ $recovered->append_conf('postgresql.conf', "restore_command = 'cp \"$wal/%f\" %p
 $recovered->set_recovery_mode if $recovered->can('set_recovery_mode');
 $recovered->start;
 ok(wait_for_query($recovered, $db, 'SELECT NOT pg_is_in_recovery()'), 'recovered');
+is($recovered->safe_psql($db, 'SELECT outbox.arm()'), 't', 'and armed');
 ok(wait_relay($recovered, $db), 'with a relay');
 $count = $before;
 ok(events($recovered, 20), 'new events');
