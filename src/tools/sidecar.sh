@@ -81,6 +81,16 @@ set_option() {
 	export "OUTBOX_${name^^}=$2"
 }
 
+# A container's secret often ends with LF, and a line of an environment file from Windows with CR.
+trim_variables() {
+	local LC_ALL=C name
+	for name in OUTBOX_SOURCE OUTBOX_NATS OUTBOX_KEEP "${!PG@}"; do
+		while [[ ${!name:-} == *[$'\n\r'] ]]; do
+			printf -v "$name" '%s' "${!name%?}"
+		done
+	done
+}
+
 # absolute VARIABLE PATH [OPTION of realpath]: also for a path that ends with a line break, which $(...) would drop.
 absolute() { IFS= read -r -d '' "$1" < <(realpath -mz "${@:3}" -- "$2"); }
 
@@ -245,6 +255,8 @@ lock_directory() {
 	chmod 700 -- "$data" || die "cannot make $data private; run this as its owner, or set --data to a new subdirectory"
 	# Kubernetes' fsGroup opens a volume to a group at each mount, and PostgreSQL refuses such a cluster.
 	[ ! -e "$data/cluster" ] || chmod 700 -- "$data/cluster"
+	# The lock shows that no server runs. After a kill, PostgreSQL would take any process with its old id for one.
+	rm -f -- "$data/cluster/postmaster.pid" "$data/.s.PGSQL.5432.lock"
 }
 
 # make install puts this script beside the server. Debian's packages do not: there the cluster's version
@@ -391,6 +403,7 @@ trap stop TERM INT
 trap reload HUP
 
 read_options "$@"
+trim_variables
 read_paths
 find_server
 if [ -n "$check" ]; then

@@ -156,6 +156,32 @@ kill('KILL', postmaster());
 is($sidecar->finish, 137, 'the death of the server ends the command with its status');
 wait_until(60, sub { system('flock', '-n', $data, 'true') == 0 }) or die 'the directory stays locked';
 
+# In a restarted container, another process has the id of the killed server.
+foreach my $file ("$data/cluster/postmaster.pid", "$data/.s.PGSQL.5432.lock")
+{
+	my $text = slurp_file($file);
+	my $living = (slurp_file($source->data_dir . '/postmaster.pid') =~ /^(\d+)/)[0];
+
+	unlink($file);
+	append_to_file($file, $text =~ s/^\d+/$living/r);
+}
+enqueue();
+$sidecar = OutboxSidecar->start(@options);
+ok(arrives(3, 'OUTBOX'), 'it starts after a kill, although another process has the id of its server');
+$sidecar->finish('TERM');
+
+# ---- secrets that end with a line break
+my $published = 3;
+foreach my $end ("\n", "\r\n")
+{
+	enqueue();
+	local @ENV{qw(OUTBOX_SOURCE OUTBOX_NATS PGPASSWORD PGDATABASE)} =
+	  map { $_ . $end } $url =~ s{:[^:@]*@(.*)/shop}{\@$1}r, $nats->url, $password, 'shop';
+	$sidecar = OutboxSidecar->start('--data', $data);
+	ok(arrives(++$published, 'OUTBOX'), 'it publishes with variables that end with ' . encoded($end));
+	$sidecar->finish('TERM');
+}
+
 refused('a time that is no interval', 1, qr/interval/, '--keep', q{1 day'; SELECT '});
 unlink("$data/cluster/PG_VERSION");
 append_to_file("$data/cluster/PG_VERSION", "14\n");
