@@ -21,8 +21,8 @@ SELECT outbox.enqueue_bytes('event_id', '2', 'again', '2', event_id => :'a', on_
 -- within a transaction, and after a rollback to a savepoint
 BEGIN;
 SELECT outbox.enqueue('event_id', '1', 'second', '1', event_id => :'b');
-SELECT outbox.enqueue('event_id', '1', 'again', '2', event_id => :'b', on_conflict => 'return');
-SELECT pg_temp.attempt($$SELECT outbox.enqueue('event_id', '1', 'again', '2', event_id => 'aaaaaaaa-0000-4000-8000-000000000002')$$);
+SELECT outbox.enqueue('event_id', '1', 'second', '1', event_id => :'b', on_conflict => 'return');
+SELECT pg_temp.attempt($$SELECT outbox.enqueue('event_id', '1', 'second', '1', event_id => 'aaaaaaaa-0000-4000-8000-000000000002')$$);
 SAVEPOINT s;
 SELECT outbox.enqueue('event_id', '1', 'undone', '1', event_id => :'c');
 ROLLBACK TO s;
@@ -35,14 +35,20 @@ SELECT outbox.enqueue('event_id', '1', 'undone', '1', event_id => 'aaaaaaaa-0000
 ROLLBACK;
 SELECT outbox.enqueue('event_id', '1', 'fourth', '1', event_id => 'aaaaaaaa-0000-4000-8000-000000000004');
 
--- two within one statement
-SELECT outbox.enqueue('event_id', '1', 'fifth', to_jsonb(i), event_id => 'aaaaaaaa-0000-4000-8000-000000000005', on_conflict => 'return')
+-- a loop may repeat an event, but cannot give one id to different events; also with a payload that is stored apart
+SELECT pg_temp.attempt($$SELECT outbox.enqueue('event_id', '1', 'fifth', to_jsonb(i),
+    event_id => 'aaaaaaaa-0000-4000-8000-000000000005', on_conflict => 'return') FROM generate_series(1, 3) i$$);
+SELECT outbox.enqueue('event_id', '1', 'fifth', '1', event_id => 'aaaaaaaa-0000-4000-8000-000000000005', on_conflict => 'return')
 FROM generate_series(1, 3) i;
+SELECT pg_temp.attempt(format($$SELECT outbox.enqueue_text('large', '1', 'e', large || least(i, %s),
+    event_id => md5(large || %1$s)::uuid, on_conflict => 'return')
+    FROM generate_series(1, 2) i, (SELECT string_agg(md5(g::text), '') FROM generate_series(1, 1000) g) l (large)$$, kinds))
+FROM generate_series(1, 2) kinds;
 
 -- in enqueue_many: with rows that exist, and with each other
 SELECT pg_temp.attempt($$SELECT outbox.enqueue_many('{event_id}', '{1}', '{same}', ARRAY['1', '2']::jsonb[],
     event_id => '{aaaaaaaa-0000-4000-8000-000000000006,aaaaaaaa-0000-4000-8000-000000000006}')$$);
-SELECT outbox.enqueue_many('{event_id}', '{1}', '{new,again,new,again}', ARRAY['1', '2', '3', '4']::jsonb[],
+SELECT outbox.enqueue_many('{event_id}', '{1}', '{new,again,new,new}', ARRAY['1', '2', '3', '1']::jsonb[],
     event_id => '{aaaaaaaa-0000-4000-8000-000000000006,aaaaaaaa-0000-4000-8000-000000000001,aaaaaaaa-0000-4000-8000-000000000007,aaaaaaaa-0000-4000-8000-000000000006}',
     on_conflict => 'return');
 

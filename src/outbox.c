@@ -12,6 +12,7 @@
 #include "fmgr.h"
 #include "miscadmin.h"
 #include "tcop/utility.h"
+#include "utils/fmgroids.h"
 #include "utils/guc.h"
 
 #include "capture/table_queries.h"
@@ -20,6 +21,7 @@
 #include "control/give_way.h"
 #include "control/launcher.h"
 #include "control/overloads.h"
+#include "enqueue/lastval.h"
 #include "log/database.h"
 #include "log/restore_record.h"
 #include "log/standing.h"
@@ -42,7 +44,10 @@ static bool updating = false;
 
 void		_PG_init(void);
 
-/* Notices that our extension is created, updated or dropped. A new extension has no visible name before its script runs. */
+/*
+ * Notices that our extension is created, updated or dropped, and that lastval() is called.
+ * A new extension has no visible name before its script runs.
+ */
 static void
 object_access(ObjectAccessType access, Oid class_id, Oid object_id, int sub_id, void *arg)
 {
@@ -50,6 +55,8 @@ object_access(ObjectAccessType access, Oid class_id, Oid object_id, int sub_id, 
 
 	if (previous_object_access_hook)
 		previous_object_access_hook(access, class_id, object_id, sub_id, arg);
+	if (access == OAT_FUNCTION_EXECUTE && object_id == F_LASTVAL)
+		outbox_lastval_check();
 	if (IsBinaryUpgrade)
 		return;
 	if (access == OAT_POST_CREATE && class_id == RelationRelationId && creating_extension)

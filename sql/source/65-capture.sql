@@ -108,10 +108,6 @@ BEGIN
                                                insert_event, update_event, delete_event, on_truncate);
     PERFORM outbox.source_capture_create(definition, target, k.row_key, k.copy_key)
     FROM outbox.source_capture_keys(target, aggregate_id) k;
-    -- An update of the kit grants nothing to a role that has only some privileges of a producer.
-    IF has_function_privilege('outbox.lastval_notice'::regproc, 'EXECUTE') THEN
-        PERFORM outbox.lastval_notice(target);
-    END IF;
     PERFORM outbox.shared_type_notice(target, definition ->> 'aggregate_type');
 
     SELECT string_agg(quote_ident(a.attname), ', ' ORDER BY a.attname) INTO exposed FROM pg_attribute a

@@ -5,7 +5,7 @@
 DO $$
 BEGIN
     IF (SELECT v.kit !~ '^1[.]' FROM outbox.source_version v) THEN
-        DROP FUNCTION IF EXISTS outbox.filler_notifies;
+        DROP FUNCTION IF EXISTS outbox.filler_notifies, outbox.lastval_notice;
         DROP TABLE IF EXISTS outbox.source_older_sidecar, outbox.source_notifying_sidecar;
     END IF;
 END $$;

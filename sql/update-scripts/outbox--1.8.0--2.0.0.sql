@@ -282,7 +282,10 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT 'producer'
 
 -- ---- sql/install/enqueue/lastval.sql
 
-INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'lastval_notice', NULL, '1.5.0');
+CREATE SEQUENCE outbox.use_returning_instead_of_lastval
+MINVALUE -9000000000000000000 MAXVALUE -8000000000000000000 CACHE 100 CYCLE;
+COMMENT ON SEQUENCE outbox.use_returning_instead_of_lastval IS
+'keeps lastval() from returning the position of an event';
 
 -- ---- sql/install/enqueue/adopt_presets.sql
 
@@ -459,7 +462,6 @@ BEGIN
     PERFORM outbox.adoption_install("table", call, condition, mark,
         format('forwards rows to outbox, preset "%s", since epoch %s, after a backlog of %s', coalesce(preset, ''),
                floor(extract(epoch FROM clock_timestamp())), taken));
-    PERFORM outbox.lastval_notice("table");
     RETURN taken;
 END $$;
 CALL outbox.fix_settings('outbox.adopt');
@@ -1537,6 +1539,87 @@ INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'shared_type_notice',
 
 -- ---- sql/install/capture/capture.sql
 
+CREATE OR REPLACE FUNCTION outbox.capture(
+    target regclass, aggregate_type text DEFAULT NULL, aggregate_id text[] DEFAULT NULL,
+    insert_event text DEFAULT NULL, update_event text DEFAULT NULL, delete_event text DEFAULT NULL,
+    condition text DEFAULT NULL, changed text[] DEFAULT NULL,
+    columns text[] DEFAULT NULL, except_columns text[] DEFAULT NULL, projection text DEFAULT NULL,
+    old_values boolean DEFAULT false, unchanged_updates boolean DEFAULT false,
+    subject_column text DEFAULT NULL, header_columns jsonb DEFAULT NULL, version_column text DEFAULT NULL, dataschema text DEFAULT NULL,
+    on_key_change text DEFAULT 'split', on_truncate text DEFAULT NULL, truncate_event text DEFAULT NULL,
+    replicated boolean DEFAULT false, on_drift text DEFAULT 'warning', name text DEFAULT 'main')
+RETURNS void LANGUAGE plpgsql VOLATILE PARALLEL UNSAFE AS $$
+DECLARE
+    type        pg_catalog.text := coalesce(aggregate_type, (SELECT c.relname FROM pg_catalog.pg_class c WHERE c.oid OPERATOR(pg_catalog.=) target));
+    all_events  boolean := insert_event IS NULL AND update_event IS NULL AND delete_event IS NULL;
+    partitioned boolean;
+    key         pg_catalog.text[];
+    function    pg_catalog.oid;
+    row_type    pg_catalog.regtype;
+    settings    pg_catalog.jsonb;
+    rule_id     bigint;
+    op          pg_catalog.record;
+BEGIN
+    PERFORM pg_catalog.set_config('lc_monetary', outbox.money_locale(), true);
+    key := outbox.rule_check(target, type, aggregate_id, pg_catalog.array_cat(pg_catalog.array_cat(
+        pg_catalog.array_cat(changed, columns), except_columns),
+        pg_catalog.array_cat(ARRAY[subject_column, version_column],
+                             ARRAY(SELECT v FROM pg_catalog.jsonb_each_text(CASE WHEN pg_catalog.jsonb_typeof(header_columns) OPERATOR(pg_catalog.=) 'object'
+                                                                                THEN header_columns ELSE '{}' END) h (k, v)))));
+    IF projection IS NOT NULL THEN
+        -- The name of a table such as "line" means a built-in type, unless it has its schema.
+        SELECT c.reltype INTO row_type FROM pg_catalog.pg_class c WHERE c.oid OPERATOR(pg_catalog.=) target;
+        function := pg_catalog.to_regprocedure(pg_catalog.format('%s(pg_catalog.text, %s, %2$s)', projection, row_type));
+        IF function IS NULL THEN
+            RAISE EXCEPTION 'function %(text, %, %) does not exist', projection, row_type, row_type
+                USING ERRCODE = 'undefined_function',
+                      HINT = 'A projection takes the operation, the old row and the new row.';
+        END IF;
+    END IF;
+    IF on_truncate IS NULL THEN
+        on_truncate := CASE WHEN truncate_event IS NOT NULL OR outbox.capture_has_truncate_event(target, name) THEN 'event' ELSE 'error' END;
+    END IF;
+    settings := pg_catalog.jsonb_build_object(
+        'target', target::pg_catalog.oid, 'aggregate_type', type, 'key_columns', key,
+        'insert_event', CASE WHEN all_events THEN pg_catalog.concat(type, '.created') ELSE insert_event END,
+        'update_event', CASE WHEN all_events THEN pg_catalog.concat(type, '.updated') ELSE update_event END,
+        'delete_event', CASE WHEN all_events THEN pg_catalog.concat(type, '.deleted') ELSE delete_event END,
+        'truncate_event', CASE WHEN on_truncate OPERATOR(pg_catalog.=) 'event' THEN coalesce(truncate_event, pg_catalog.concat(type, '.truncated')) END,
+        'changed_columns', changed, 'columns', columns, 'except_columns', except_columns,
+        'projection', CASE WHEN function IS NOT NULL THEN outbox.capture_projection(target, function) END,
+        'old_values', coalesce(old_values, false), 'unchanged_updates', coalesce(unchanged_updates, false),
+        'split_key_changes', on_key_change OPERATOR(pg_catalog.=) 'split',
+        'subject_column', subject_column, 'version_column', version_column, 'dataschema', dataschema,
+        'replicated', coalesce(replicated, false), 'fail_on_drift', on_drift OPERATOR(pg_catalog.=) 'error');
+    PERFORM outbox.capture_check(settings, on_key_change, on_truncate, on_drift, header_columns);
+    IF header_columns OPERATOR(pg_catalog.<>) '{}' THEN
+        settings := pg_catalog.jsonb_set(pg_catalog.jsonb_set(settings, '{header_names}',
+            (SELECT pg_catalog.jsonb_agg(k ORDER BY k) FROM pg_catalog.jsonb_each_text(header_columns) h (k, v))), '{header_columns}',
+            (SELECT pg_catalog.jsonb_agg(v ORDER BY k) FROM pg_catalog.jsonb_each_text(header_columns) h (k, v)));
+    END IF;
+    rule_id := outbox.rule_save('capture', target, name, settings);
+
+    partitioned := (SELECT c.relkind OPERATOR(pg_catalog.=) 'p' FROM pg_catalog.pg_class c WHERE c.oid OPERATOR(pg_catalog.=) target);
+    FOR op IN SELECT o.name, o.events, o.condition
+              FROM (VALUES ('insert', 'INSERT', condition), ('update', 'UPDATE', condition), ('delete', 'DELETE', condition),
+                           ('cross', 'INSERT OR DELETE', NULL)) o (name, events, condition)
+              WHERE CASE WHEN o.name OPERATOR(pg_catalog.=) 'cross' THEN partitioned
+                    ELSE settings OPERATOR(pg_catalog.->>) pg_catalog.concat(o.name, '_event') IS NOT NULL END
+    LOOP
+        EXECUTE pg_catalog.format('CREATE TRIGGER %I AFTER %s ON %s FOR EACH ROW %s EXECUTE FUNCTION outbox.%I(%L)',
+            pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), op.name), op.events, target,
+            CASE WHEN op.condition IS NOT NULL THEN pg_catalog.concat('WHEN (', op.condition, ')') END,
+            CASE WHEN op.name OPERATOR(pg_catalog.=) 'cross' THEN 'capture_cross' ELSE 'capture_row' END, rule_id);
+        IF replicated THEN
+            EXECUTE pg_catalog.format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', target,
+                                      pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), op.name));
+        END IF;
+    END LOOP;
+    PERFORM outbox.shared_type_notice(target, type);
+    PERFORM outbox.capture_check_copy(target);
+    PERFORM outbox.capture_check_condition(
+        target, pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), 'update'), settings);
+END $$;
 CALL outbox.fix_settings('outbox.capture');
 CALL outbox.fix_settings('outbox.trigger_definition');
 COMMENT ON COLUMN outbox.captures.captured IS 'the captured table';
@@ -2957,6 +3040,7 @@ INSERT INTO outbox.privileges SELECT 'tenant', 'SELECT', unnest('{own_events, lo
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{known_progress, library_fits}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'lastval_notice', NULL, '1.5.0');
 DO $$
 DECLARE
     head text;
@@ -2995,6 +3079,7 @@ BEGIN
         'handler_is_usable(role oid, handler text) RETURNS boolean',
         'html_failing_messages() RETURNS text',
         'known_progress(OUT id integer, OUT lag interval, OUT rate double precision) RETURNS SETOF record',
+        'lastval_notice(target regclass) RETURNS void',
         'library_fits() RETURNS boolean',
         'refuse_spare() RETURNS void',
         'removed_before_loss(stream text) RETURNS text',

@@ -223,7 +223,6 @@ BEGIN
                                       pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), op.name));
         END IF;
     END LOOP;
-    PERFORM outbox.lastval_notice(target);
     PERFORM outbox.shared_type_notice(target, type);
     PERFORM outbox.capture_check_copy(target);
     PERFORM outbox.capture_check_condition(

@@ -10,6 +10,7 @@
 
 #include "enqueue/event.h"
 #include "enqueue/event_id.h"
+#include "enqueue/lastval.h"
 #include "log/citus.h"
 #include "log/clock_record.h"
 #include "log/log.h"
@@ -222,6 +223,13 @@ bool
 outbox_event_id_may_be_reused(const OutboxCatalog *catalog)
 {
 	return false;
+}
+
+/* ---------- src/enqueue/lastval.c ---------- */
+
+void
+outbox_lastval_hide(const OutboxCatalog *catalog)
+{
 }
 
 /* ---------- src/log/writer.c ---------- */

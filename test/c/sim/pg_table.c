@@ -63,8 +63,8 @@ get_relname_relid(const char *relname, Oid relnamespace)
 		return OID_ID_KEY;
 	if (strcmp(relname, "ring") == 0)
 		return OID_RING;
-	/* standing.c and event_id.c aren't there to read them. */
-	if (strcmp(relname, "identity") == 0 || strcmp(relname, "resets") == 0)
+	/* standing.c, event_id.c and lastval.c aren't there to read them. */
+	if (strcmp(relname, "identity") == 0 || strcmp(relname, "resets") == 0 || strstr(relname, "lastval") != NULL)
 		return InvalidOid;
 	if (strcmp(relname, "delivery") == 0)
 		return OID_DELIVERY;

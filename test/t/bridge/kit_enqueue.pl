@@ -72,6 +72,20 @@ my @calls = (
 		q{NULL, '{1}', '{e}', '{1}'}, q{'{a}', '{1,NULL}', '{e}', '{1}'}, q{'{a}', '{1}', '{e}', '{1}', headers => '{}'},
 		q{'{a}', '{}', '{e}', '{1}', on_conflict => 'x'},
 		map { "'{a}', '{1,2}', '{e}', '{1}', event_id => '{00000000-0000-0000-0000-000000000002}', on_conflict => '$_'" } qw(error return)));
+
+# Two calls of one transaction give the same id. Each pair has an id of its own.
+sub after_first
+{
+	my ($second, $on_conflict) = @_;
+	my $options = "event_id => md5(\$\$$second $on_conflict\$\$)::uuid, on_conflict => '$on_conflict'";
+
+	return "enqueue($second, $options) FROM outbox.enqueue('a', '1', 'e', '1', $options)";
+}
+my @repeats = map { after_first($_, 'return') } q{'a', '1', 'e', '1'}, q{'a', '1', 'e', '1', '{"try": "2"}'};
+my @others = map { (after_first($_, 'return'), after_first($_, 'error')) } q{'b', '1', 'e', '1'}, q{'a', '2', 'e', '1'},
+  q{'a', '1', 'f', '1'}, q{'a', '1', 'e', '2'}, q{'a', '1', 'e', '1', subject => 's'};
+push @calls, "enqueue('b', '2', 'f', '2', event_id => $id, on_conflict => 'return')";
+
 my @traced = (with('NULL'), header('tracestate', q{'c=d'}), header('TRACEPARENT', "'$trace'"));
 
 # The result or the SQLSTATE of each call, and then the rows. Of a generated id, only its kind is compared.
@@ -99,6 +113,16 @@ my @names = map { substr($_, 0, 120) } @calls, @traced;
 is($got->[$_], $expected->[$_], $names[$_]) foreach 0 .. $#names;
 is_deeply([ grep { /^42/ } @$expected ], [], 'no call is misspelled or denied');
 is_deeply($stored, $log, 'both have stored the same events');
+
+foreach my $db (qw(postgres shop))
+{
+	my $error_of = sub { return ($node->psql($db, "SELECT outbox.$_[0]", extra_params => [ '-U', 'app' ]))[2] };
+
+	is($error_of->($_), '', "$db: a transaction may repeat an event") foreach @repeats;
+	like($error_of->($_), qr/exists already\nDETAIL: .*another event.*\nHINT: .*id of its own/,
+		"$db: it cannot give the id to another event: " . substr($_, 0, 45))
+	  foreach @others;
+}
 
 # The kit has a short test for the usual headers. These differ from a usual or a reserved one by at most one edit.
 sub drawn { return $_[ rand(@_) ] }

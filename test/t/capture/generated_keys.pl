@@ -1,5 +1,5 @@
-# An event changes lastval(). So capture() and adopt() of both editions give a notice if the table's key has a
-# sequence, and what the notice advises gives a writer the right id.
+# An event draws its number from a sequence. In both editions, lastval() then returns the id of the caller's row, or
+# fails with an error that names RETURNING. It never returns the event's number.
 
 use strict;
 use warnings;
@@ -8,65 +8,84 @@ use OutboxSource;
 use OutboxTest;
 use Test::More;
 
-my $node = new_cluster('main');
+my $node = new_cluster('main', allows_streaming => 1);
 add_source($node);
-$node->safe_psql('postgres', 'CREATE ROLE writer LOGIN');
-$node->safe_psql($_, q{SELECT outbox.grant_producer('app'); GRANT CREATE ON SCHEMA public TO app})
-  foreach qw(postgres shop);
+$node->safe_psql('postgres', q{CREATE ROLE writer LOGIN ROLE owner;
+	CREATE ROLE reader_of_all LOGIN IN ROLE writer, pg_read_all_data});
 
-my $capture = q{SELECT outbox.capture('"Orders"')};
-my $adopt = q{SELECT outbox.adopt('"Orders"', aggregate_type => '''order''', aggregate_id => 'id',
-	event_type => '''placed''', payload => 'to_jsonb(id)')};
-my %with_sequence = (
-	'a serial key' => '(id serial PRIMARY KEY)',
-	'an identity' => '(id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY)',
-	'a shared sequence' => q{(id int PRIMARY KEY DEFAULT nextval('"shop''s ids"'))},
-	'two sequences' => '(id serial, n serial, PRIMARY KEY (id, n))',
-	'partitions' => '(region int DEFAULT 1, id serial, PRIMARY KEY (region, id)) PARTITION BY LIST (region);
-		CREATE TABLE rest PARTITION OF "Orders" DEFAULT');
-my %without_sequence = (
-	'a random key' => '(id uuid PRIMARY KEY DEFAULT gen_random_uuid())',
-	'a sequence beside the key' => '(id int, n serial UNIQUE, PRIMARY KEY (id) INCLUDE (n))');
+my %edition = (postgres => 'the extension', shop => 'the kit');
+my $enqueue = q{SELECT WHERE outbox.enqueue('order', '1', 'placed', '{}') IS NULL};
+my %write = (
+	'a captured INSERT' => 'INSERT INTO captured DEFAULT VALUES',
+	'an adopted INSERT' => 'INSERT INTO adopted DEFAULT VALUES',
+	'an INSERT and enqueue()' => "INSERT INTO plain DEFAULT VALUES; $enqueue",
+	'an INSERT and two events' => "INSERT INTO plain DEFAULT VALUES; $enqueue; $enqueue");
 
-# Creates the table anew, and returns the messages of the call.
-sub messages_of_call
+foreach my $db (sort keys %edition)
 {
-	my ($db, $table, $call) = @_;
-
-	source_sql($node, 'app', qq{
-		SET client_min_messages = warning;
-		DROP TABLE IF EXISTS "Orders";
-		CREATE SEQUENCE IF NOT EXISTS "shop's ids";
-		CREATE TABLE "Orders" $table;
-		SELECT setval(oid, 100) FROM pg_class WHERE relkind = 'S' AND relname ~ '_id_seq|ids'
-			AND relnamespace = 'public'::regnamespace;
-		GRANT INSERT, SELECT ON "Orders" TO writer;
-		GRANT USAGE ON ALL SEQUENCES IN SCHEMA public TO writer}, $db);
-	return ($node->psql($db, $call, extra_params => [ '-U', 'app' ]))[2];
+	$node->safe_psql($db, q{SELECT outbox.grant_producer('app'), outbox.grant_producer('writer');
+		GRANT CREATE ON SCHEMA public TO app});
+	source_sql($node, 'app', q{
+		CREATE SEQUENCE ids;
+		CREATE TABLE captured (id bigint PRIMARY KEY DEFAULT nextval('ids'));
+		CREATE TABLE adopted (LIKE captured INCLUDING ALL);
+		CREATE TABLE plain (LIKE captured INCLUDING ALL);
+		SELECT setval('ids', 1000), outbox.capture('captured');
+		SELECT outbox.adopt('adopted', aggregate_type => '''order''', aggregate_id => 'id',
+			event_type => '''placed''', payload => 'to_jsonb(id)');
+		GRANT INSERT, SELECT ON captured, adopted, plain TO writer;
+		GRANT USAGE ON ids TO writer}, $db);
 }
 
-foreach my $case ([ 'capture', 'postgres', $capture ], [ 'adopt', 'postgres', $adopt ], [ 'kit', 'shop', $capture ],
-	[ "the kit's adopt", 'shop', $adopt ])
+# Returns "right" if lastval() gives the row's id after these statements, "refused", or else what it gave.
+sub verdict
 {
-	my ($name, $db, $call) = @$case;
+	my ($server, $db, $role, $statements) = @_;
+	my (undef, $out, $error) =
+	  $server->psql($db, "$statements; SELECT currval('ids'); SELECT lastval()", extra_params => [ '-U', $role ]);
+	my ($id, $given) = split(/\n/, $out);
 
-	foreach my $key (sort keys %without_sequence)
+	return 'refused' if defined $id && !defined $given && $error =~ /lastval/ && $error =~ /returning/i;
+	return defined $given && $given == $id ? 'right' : "$out $error";
+}
+
+sub expected { my ($db, $role) = @_; return $db eq 'shop' && $role ne 'writer' ? 'right' : 'refused' }
+
+sub roles_of { my ($db) = @_; return (qw(writer reader_of_all postgres), $db eq 'shop' ? 'owner' : ()) }
+
+foreach my $db (sort keys %edition)
+{
+	foreach my $role (roles_of($db))
 	{
-		is(messages_of_call($db, $without_sequence{$key}, $call), '', "$name, $key: no notice");
-	}
-	foreach my $key (sort keys %with_sequence)
-	{
-		my $messages = messages_of_call($db, $with_sequence{$key}, $call);
+		my $name = "$edition{$db}, as $role";
 
-		like($messages, qr/\A.*NOTICE: .*lastval.*\nDETAIL: .*\nHINT: .*\z/, "$name, $key: one notice") or next;
-		my ($currval) = $messages =~ /(currval\('.*'\))/;
-
-		is(source_sql($node, 'writer', qq{INSERT INTO "Orders" DEFAULT VALUES RETURNING id; SELECT $currval}, $db),
-			"101\n101", '... and its hint gives the id to a writer who is no producer');
+		is(verdict($node, $db, $role, $write{$_}), expected($db, $role), "$name: lastval() after $_")
+		  foreach sort keys %write;
+		is(verdict($node, $db, $role, "$enqueue; INSERT INTO plain DEFAULT VALUES"),
+			'right', "$name: it works again after an INSERT without an event");
+		is( verdict(
+				$node, $db, $role,
+				"BEGIN; $write{'a captured INSERT'}; PREPARE TRANSACTION 'a'; COMMIT PREPARED 'a'"),
+			expected($db, $role),
+			"$name: a transaction can be prepared");
+		like(
+			source_sql($node, $role, q{INSERT INTO captured DEFAULT VALUES RETURNING id; SELECT currval('ids')}, $db),
+			qr/\A(\d{4})\n\1\z/, "$name: RETURNING and currval() give the id");
 	}
-	messages_of_call($db, $with_sequence{'a serial key'}, $call);
-	isnt($node->safe_psql($db, 'INSERT INTO "Orders" DEFAULT VALUES; SELECT lastval()'),
-		101, "$name: lastval() is wrong, as the notice says");
+}
+is($node->safe_psql('shop', q{SELECT has_sequence_privilege('writer', 'outbox.use_returning_instead_of_lastval',
+	'SELECT, USAGE')}), 'f', "a producer cannot read the ids of other sessions");
+
+$node->backup('backup');
+my $standby = PostgreSQL::Test::Cluster->new('standby');
+$standby->init_from_backup($node, 'backup', has_streaming => 1);
+$standby->start;
+$standby->promote;
+foreach my $db (sort keys %edition)
+{
+	is(verdict($standby, $db, $_, $write{'a captured INSERT'}), expected($db, $_),
+		"$edition{$db}, as $_: the same holds after a promotion")
+	  foreach roles_of($db);
 }
 
 done_testing();
