@@ -592,6 +592,10 @@ INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'reset_stats');
 -- ---- sql/install/relay/pending.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{reader, monitor}'::text[]), 'EXECUTE', 'pending_positions', '1.1.0';
+COMMENT ON FUNCTION outbox.flush(interval) IS
+'waits until every event that was committed before the call is published, is discarded, or is a skipped or parked dead letter.
+Returns false if the timeout ends first, and warns if a dead letter then blocks its aggregate.
+On a sidecar it covers the events that the bridge has read, and also waits for the lease';
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'flush');
 
 -- ---- sql/install/relay/dead_letters.sql
@@ -620,12 +624,168 @@ COMMENT ON COLUMN outbox.blocked_aggregates.reason IS
 COMMENT ON COLUMN outbox.blocked_aggregates.age IS 'the time since that event was enqueued';
 COMMENT ON COLUMN outbox.blocked_aggregates.depth IS 'the number of later events of the aggregate';
 COMMENT ON COLUMN outbox.blocked_aggregates.error_code IS 'the error code of JetStream, or 0 if the error has none';
+CREATE FUNCTION outbox.refuse_overtaken(positions bigint[]) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    policy text := current_setting('outbox.poison_policy');
+    skipped bigint := (SELECT count(*) FROM outbox.delivery d WHERE d.position = ANY (positions) AND d.state = 'f');
+BEGIN
+    IF skipped > 0 AND policy <> 'skip' AND current_setting('outbox.preserve_aggregate_order')::boolean THEN
+        RAISE object_not_in_prerequisite_state
+            USING MESSAGE = 'later events may have overtaken some of these dead letters',
+            DETAIL = format('They would arrive out of order, although outbox.poison_policy is %s. '
+                            'Dead letters that were skipped: %s.', policy, skipped),
+            HINT = 'To redrive all others, run SELECT outbox.redrive(event_id) FROM outbox.dead_letters '
+                   'WHERE state <> ''skipped'' ORDER BY position; to send the skipped ones out of order, name each, '
+                   'as in SELECT outbox.redrive(event_id) FROM outbox.dead_letters WHERE state = ''skipped'' '
+                   'ORDER BY position;';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.refuse_overtaken IS
+'part of outbox.redrive(): refuses skipped dead letters if the policy keeps the order';
+CREATE OR REPLACE FUNCTION outbox.redrive(
+    event_id uuid DEFAULT NULL, aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL,
+    error_code integer DEFAULT NULL, failed_after timestamptz DEFAULT NULL, failed_before timestamptz DEFAULT NULL,
+    max_events bigint DEFAULT NULL)
+RETURNS bigint LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    parked bigint[];
+    positions bigint[];
+    redriven bigint;
+BEGIN
+    PERFORM outbox.require_lease();
+    positions := ARRAY(SELECT outbox.chosen_dead_letters(event_id, aggregate_type, aggregate_id, event_type, error_code, failed_after, failed_before, max_events));
+    IF positions = '{}' THEN
+        RETURN 0;
+    END IF;
+    PERFORM outbox.refuse_overtaken(positions) WHERE event_id IS NULL;
+    parked := ARRAY(SELECT DISTINCT d.agg_hash FROM outbox.delivery d WHERE d.position = ANY (positions) AND d.state = 'p');
+    -- A parked aggregate comes back as a whole. All rows are locked in one order, or two calls at once might deadlock.
+    SELECT array_agg(pos) INTO positions
+    FROM (SELECT d.position AS pos FROM outbox.delivery d
+          WHERE d.state IN ('f', 'b', 'p') AND (d.position = ANY (positions) OR d.state = 'p' AND d.agg_hash = ANY (parked))
+          ORDER BY d.position FOR UPDATE) locked;
+    -- The operator overrules the bridge, except for a malformed event, of which the log has only a part.
+    UPDATE outbox.log l SET refusal = NULL
+    WHERE l.position = ANY (positions) AND NOT l.refusal ^@ 'malformed ' AND l.refusal <> 'erased';
+    WITH changed AS (
+        UPDATE outbox.delivery d
+        SET state = 'r', attempts = 0, next_attempt_at = pg_catalog.clock_timestamp(), failed_at = NULL
+        WHERE d.position = ANY (positions)
+        RETURNING d.position AS pos, d.agg_hash AS agg
+    ), asked AS (
+        INSERT INTO outbox.request (kind, agg_hash, position)
+        SELECT 'r', agg, pos FROM changed WHERE agg <> ALL (parked)
+        UNION ALL
+        SELECT 'p', agg, min(pos) FROM changed WHERE agg = ANY (parked) GROUP BY agg
+    )
+    SELECT count(*) INTO redriven FROM changed;
+    IF redriven > 0 THEN
+        PERFORM outbox.tell_relays();
+    END IF;
+    RETURN redriven;
+END $$;
+COMMENT ON FUNCTION outbox.redrive IS
+'sends again the dead letters that match all given arguments, or all dead letters without arguments, and returns their number. They keep their event_id and get new attempts. A parked aggregate is sent as a whole, in order.
+A skipped dead letter arrives after later events. So under the policies block and park, it must be named by its event_id, or the call fails with SQLSTATE 55000';
 INSERT INTO outbox.privileges VALUES ('public', 'SELECT', 'request_id_seq', NULL, '1.2.0');
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{dead_letters, discarded_events, blocked_aggregates}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{redrive, discard}'::name[]);
 
 -- ---- sql/install/relay/failures.sql
 
+CREATE FUNCTION outbox.oldest_blocks(
+    OUT rank bigint, OUT event_id uuid, OUT aggregate text, OUT agg_hash bigint, OUT is_parked boolean)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE
+SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+        WITH heads AS (
+            SELECT DISTINCT ON (f.agg_hash) f.* FROM unnest('{b,p}'::"char"[]) v (state), LATERAL (
+                SELECT d.agg_hash, d.position, d.state, d.failed_at FROM outbox.delivery d
+                WHERE d.state <> 'd' AND d.state = v.state ORDER BY d.failed_at LIMIT 1000) f
+            ORDER BY f.agg_hash, f.position
+        ), oldest AS (
+            SELECT row_number() OVER (ORDER BY h.position) AS rank, h.* FROM heads h ORDER BY h.position LIMIT 5
+        )
+        SELECT o.rank, e.event_id, e.aggregate_type || ' ' || e.aggregate_id, o.agg_hash, o.state = 'p'
+        FROM oldest o, LATERAL (SELECT l.event_id, l.aggregate_type, l.aggregate_id FROM outbox.log l
+                                WHERE l.position = o.position LIMIT 1) e
+        ORDER BY o.rank;
+END $$;
+COMMENT ON FUNCTION outbox.oldest_blocks() IS
+'part of outbox.health(): up to five aggregates that wait for a dead letter, each with that event';
+CREATE FUNCTION outbox.unblocking_advice(event_id uuid, agg_hash bigint, is_parked boolean) RETURNS text
+LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT format('List them with SELECT * FROM outbox.blocked_aggregates; to free the first named one, repair the '
+                  'cause, and run SELECT outbox.redrive(%1$L); to give up its event instead, run '
+                  'SELECT outbox.discard(''unwanted'', %1$L);', $1)
+        || CASE WHEN $3 THEN format(' SELECT outbox.redrive(event_id) FROM outbox.dead_letters '
+                                    'WHERE agg_hash = %s AND state = ''parked'' LIMIT 1;', $2)
+                ELSE '' END
+$$;
+COMMENT ON FUNCTION outbox.unblocking_advice IS 'part of outbox.health(): the commands that free a blocked aggregate';
+CREATE OR REPLACE FUNCTION outbox.failure_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_column
+DECLARE
+    most CONSTANT integer := 1000;
+    n bigint;
+    store_failed CONSTANT integer := 10077;
+    aggregates bigint;
+    example bigint;
+    blocks record;
+    advice CONSTANT text := 'List them with SELECT * FROM outbox.dead_letters; repair the cause, and run '
+        'SELECT outbox.redrive(); to give up one event instead, run '
+        'SELECT outbox.discard(''unwanted'', event_id) FROM outbox.dead_letters WHERE position = %s;';
+    price CONSTANT text := ' -- A redriven event that was skipped arrives after later ones of its aggregate.';
+    has_skipped boolean;
+    repeats text;
+BEGIN
+    -- A bridge has given such an event a new id, which no inbox knows.
+    SELECT 'Some dead letters have an id that was used before. A redrive repeats the effects of those that a handler '
+           'has enqueued again after a restore or a rewind, so discard only those first. If you '
+           'have checked that all are such repetitions, run SELECT outbox.discard(''repeated'', event_id) '
+           'FROM outbox.dead_letters WHERE last_error ~ ''was used before''; '
+    INTO repeats
+    FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state IN ('f', 'b', 'p') LIMIT most) x
+    WHERE x.last_error ~ 'was used before' LIMIT 1;
+    SELECT count(*), count(DISTINCT x.agg_hash) INTO n, aggregates
+    FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state IN ('b', 'p') LIMIT most) x;
+    IF n > 0 THEN
+        SELECT string_agg(format('; aggregate %s waits for event %s', b.aggregate, b.event_id), '' ORDER BY b.rank)
+                   AS names,
+               min(outbox.unblocking_advice(b.event_id, b.agg_hash, b.is_parked)) FILTER (WHERE b.rank = 1) AS advice
+        INTO blocks FROM outbox.oldest_blocks() b;
+        RETURN QUERY
+            SELECT 'aggregates_blocked',
+                   format('aggregates blocked by a failed event: %s; the oldest block began at %s%s',
+                          concat(CASE WHEN n = most THEN 'at least ' END, aggregates), min(f.failed_at), blocks.names),
+                   coalesce(repeats, '') || blocks.advice
+            FROM (VALUES ('b'::"char"), ('p')) v(state), LATERAL (
+                SELECT d.failed_at FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = v.state ORDER BY d.failed_at LIMIT 1) f;
+    END IF;
+    SELECT count(*) INTO n FROM (SELECT FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = 'r' LIMIT most) x;
+    IF n > 0 THEN
+        RETURN QUERY
+            SELECT 'events_retried', format('events waiting for another attempt: %s; last error: %s', concat(CASE WHEN n = most THEN 'at least ' END, n),
+                                            (SELECT x.last_error FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = 'r' LIMIT most) x
+                                             ORDER BY x.next_attempt_at DESC LIMIT 1)),
+                   (SELECT 'A stream is full, or cannot store: raise its limits, or remove messages. A consumer that '
+                           'has not read them loses them. The events then follow by themselves.'
+                    FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = 'r' LIMIT most) x
+                    HAVING bool_and(x.last_code = store_failed));
+    END IF;
+    SELECT count(*), min(x.position), bool_or(x.state = 'f') INTO n, example, has_skipped
+    FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state IN ('f', 'b', 'p') LIMIT most) x;
+    IF n > 0 THEN
+        RETURN QUERY
+            SELECT 'dead_letters', format('dead letters: %s; last error: %s', concat(CASE WHEN n = most THEN 'at least ' END, n), outbox.last_failure('{f,b,p}')),
+                   concat(repeats, format(advice, example), CASE WHEN has_skipped THEN price END);
+    END IF;
+END $$;
 CALL outbox.declare_reason('aggregates_blocked', 'critical', found_by => 'outbox.failure_findings',
     section => 'Aggregate blocked', meaning => 'aggregates wait for a failed event',
     remedy => 'Repair the cause and redrive the failed events, or discard them.');
@@ -2129,6 +2289,44 @@ BEGIN
             DETAIL = 'max_attempts must be at least 1, batch_size 1 to 1000, and ack_wait 1 second to 1 hour.';
     END IF;
 END $$;
+CREATE OR REPLACE FUNCTION outbox.subscribe_stream(
+    caller oid, stream text, durable text, handler regproc, subject text, from_time timestamptz, ordered boolean,
+    max_attempts integer, ack_wait interval, batch_size integer, run_as name, route text)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    filter text;
+BEGIN
+    PERFORM outbox.check_subscription(stream, durable, subject, max_attempts, ack_wait, batch_size);
+    run_as := coalesce(run_as, (SELECT r.rolname FROM pg_roles r WHERE r.oid = caller));
+    PERFORM outbox.check_handler_role(caller, run_as);
+    -- Messages that another filter no longer lets through are not missed.
+    SELECT s.subject INTO filter FROM outbox.subscription s WHERE s.stream = stream AND s.durable = durable FOR UPDATE;
+    UPDATE outbox.subscription_position p SET open = '{}' FROM outbox.subscription s
+    WHERE s.id = p.subscription AND s.stream = stream AND s.durable = durable AND s.subject <> coalesce(subject, '');
+    -- An unordered subscription gets park too. It holds nothing back there, and is in place once there is an order.
+    INSERT INTO outbox.subscription AS s (
+        id, stream, durable, subject, handler, run_as, from_time, ordered, max_attempts, ack_wait, batch_size, route,
+        poison_policy)
+    OVERRIDING SYSTEM VALUE
+    VALUES (outbox.unused_id('subscription'), stream, durable, coalesce(subject, ''),
+            outbox.checked_handler(handler, run_as), run_as,
+            from_time, ordered, max_attempts, ack_wait, batch_size, route, 'park')
+    ON CONFLICT ON CONSTRAINT subscription_stream_durable_key DO UPDATE SET
+        revision = s.revision + 1, subject = EXCLUDED.subject, handler = EXCLUDED.handler, run_as = EXCLUDED.run_as,
+        ordered = EXCLUDED.ordered, max_attempts = EXCLUDED.max_attempts, ack_wait = EXCLUDED.ack_wait, batch_size = EXCLUDED.batch_size,
+        paused = false
+        WHERE outbox.owns_subscription(caller, s.run_as) AND s.handler IS NOT NULL;
+    IF NOT FOUND THEN
+        RAISE insufficient_privilege USING MESSAGE = 'the subscription belongs to another role',
+            HINT = 'Use its role. If that was renamed, a superuser must set run_as with outbox.alter_subscription().';
+    ELSIF subject IS NULL AND filter <> '' THEN
+        RAISE WARNING 'subscription %/% loses its subject filter "%"', stream, durable, filter
+            USING HINT = 'Pass subject again, or change single options with outbox.alter_subscription().';
+    END IF;
+    PERFORM outbox.check_order(s) FROM outbox.subscription s
+    WHERE s.stream = stream AND s.durable = durable AND s.poison_policy = 'block';
+END $$;
 CALL outbox.fix_settings('outbox.subscribe_for');
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription}'::name[]);
@@ -2138,7 +2336,107 @@ SELECT 'operator', 'EXECUTE',
 
 -- ---- sql/install/consume/alter.sql
 
+CREATE OR REPLACE FUNCTION outbox.alter_subscription_for(
+    caller oid, stream text, durable text, handler regproc, subject text, from_now boolean, ordered boolean,
+    max_attempts integer, ack_wait interval, batch_size integer, run_as name, poison_policy text, inbox text,
+    skip_markers boolean)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.own_subscriptions(caller, stream, durable);
+    was outbox.subscription;
+    altered outbox.subscription;
+    carried text;
+BEGIN
+    PERFORM outbox.refuse_queue(durable, inbox);
+    PERFORM outbox.check_subscription(stream, durable, nullif(subject, ''), max_attempts, ack_wait, batch_size);
+    PERFORM outbox.check_policies(poison_policy, inbox);
+    PERFORM outbox.check_handler_role(caller, run_as) WHERE run_as IS NOT NULL;
+    -- The lock waits for the workers' transactions. They take no more messages until this one ends.
+    PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
+    own := outbox.own_subscriptions(caller, stream, durable);
+    -- The position changes with the inbox. So this fails if the snapshot is too old to copy all of the inbox.
+    PERFORM FROM outbox.subscription_position p WHERE p.subscription = ANY (own) AND inbox IS NOT NULL FOR UPDATE;
+    PERFORM outbox.discard_messages(own, p.id, true) FROM outbox.parked_message p
+    WHERE skip_markers AND p.subscription = ANY (own) AND (p.message).headers ->> 'Nats-Marker-Reason' <> '';
+    FOR was IN SELECT * FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id LOOP
+        PERFORM outbox.checked_handler(p, run_as) FROM to_regprocedure(was.handler || '(outbox.message)') p
+        WHERE p IS NOT NULL AND handler IS NULL AND run_as IS NOT NULL;
+        UPDATE outbox.subscription s SET
+            revision = s.revision + 1,
+            handler = CASE WHEN handler IS NULL THEN s.handler
+                           ELSE outbox.checked_handler(handler, coalesce(run_as, s.run_as)) END,
+            subject = coalesce(outbox.partition_filter(subject, s.route, s.stream), subject, s.subject),
+            from_time = CASE WHEN from_now THEN coalesce(s.from_time, statement_timestamp())
+                             WHEN from_now IS NULL THEN s.from_time END,
+            ordered = coalesce(ordered, s.ordered), max_attempts = coalesce(max_attempts, s.max_attempts),
+            ack_wait = coalesce(ack_wait, s.ack_wait), batch_size = coalesce(batch_size, s.batch_size),
+            run_as = coalesce(run_as, s.run_as), poison_policy = coalesce(poison_policy, s.poison_policy),
+            inbox = nullif(coalesce(inbox, s.inbox), ''), skip_markers = coalesce(skip_markers, s.skip_markers)
+        WHERE s.id = was.id RETURNING s.* INTO altered;
+        -- Messages that another filter no longer lets through are not missed.
+        UPDATE outbox.subscription_position p SET open = '{}'
+        WHERE p.subscription = was.id AND altered.subject <> was.subject;
+        IF outbox.inbox_of(was) <> outbox.inbox_of(altered) AND outbox.inbox_of(was) IS DISTINCT FROM carried THEN
+            carried := outbox.inbox_of(was);
+            PERFORM outbox.carry_inbox(carried, outbox.inbox_of(altered));
+        END IF;
+        IF altered.from_time IS DISTINCT FROM was.from_time
+            AND EXISTS (SELECT FROM outbox.subscription_position p WHERE p.subscription = was.id) THEN
+            RAISE WARNING USING MESSAGE = format('from_now does not move subscription %s/%s', was.stream, durable),
+                DETAIL = 'The subscription has already started, and keeps its position.',
+                HINT = CASE WHEN from_now
+                    THEN 'Let it go on. To give up the messages that wait in the stream, unsubscribe, and subscribe '
+                         'with another name and from_now.'
+                    ELSE 'To get earlier events, have their publisher replay them, because a rewind would repeat all '
+                         'effects. See docs/replay.md, "A consumer needs old events again".' END;
+        END IF;
+    END LOOP;
+    IF inbox <> '' AND EXISTS (SELECT FROM outbox.inbox i WHERE i.consumer = carried COLLATE "C") THEN
+        RAISE NOTICE 'the entries of inbox "%" were copied to "%"', carried, inbox
+            USING DETAIL = 'The subscription still skips the events that it has handled, also in a replay.',
+            HINT = 'To handle them again, keep the default inbox and call outbox.rewind_subscription().';
+    END IF;
+    -- The default policy is no reason for a warning.
+    PERFORM outbox.check_order(altered)
+    WHERE poison_policy IS NOT NULL OR ordered IS NOT NULL AND altered.poison_policy = 'block';
+    PERFORM outbox.check_filter(
+        CASE WHEN altered.route IS NULL THEN subject ELSE replace(subject, '{partition}', '*') END) WHERE subject <> '';
+    PERFORM outbox.tell_consumers(true);
+END $$;
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'alter_subscription', NULL, '1.2.0');
+CREATE FUNCTION outbox.replace_default_skip() RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    changed record;
+BEGIN
+    FOR changed IN
+        WITH updated AS (
+            UPDATE outbox.subscription s SET poison_policy = 'park', revision = s.revision + 1
+            WHERE s.poison_policy = 'skip' AND s.handler IS NOT NULL
+            RETURNING s.*
+        )
+        SELECT n.name, u.durable, count(p.id) AS parked
+        FROM updated u
+        -- The name of a route stands for all its partitions, so it is used only if they all change.
+        CROSS JOIN LATERAL (
+            SELECT CASE WHEN bool_and(o.poison_policy = 'skip') THEN u.route ELSE u.stream END AS name
+            FROM outbox.subscription o WHERE o.route = u.route AND o.durable = u.durable) n
+        LEFT JOIN outbox.parked_message p ON p.subscription = u.id AND NOT p.waits
+        WHERE u.ordered
+        GROUP BY n.name, u.durable ORDER BY n.name, u.durable
+    LOOP
+        RAISE WARNING 'subscription %/% now has the poison_policy park', changed.name, changed.durable
+            USING DETAIL = 'It had skip, under which later messages pass one that is parked.' || CASE
+                WHEN changed.parked = 0 THEN ''
+                ELSE format(' Messages that are already parked: %s. They now hold up their aggregates. A retry '
+                            'handles them after the messages that have passed them.', changed.parked) END,
+            HINT = format('To go back, run SELECT outbox.alter_subscription(%L, %L, poison_policy => ''skip'');',
+                          changed.name, changed.durable);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.replace_default_skip() IS
+'part of the update and of outbox.arm(): gives park to the subscriptions of a version whose default was skip';
 
 -- ---- sql/install/consume/take_over.sql
 
@@ -2181,6 +2479,19 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
 
 -- ---- sql/install/consume/health.sql
 
+CREATE FUNCTION outbox.parked_aggregates(subscription integer) RETURNS text
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT string_agg(format('; %s waits for event %s',
+                             CASE WHEN p.order_key = -1 THEN 'every aggregate'
+                                  ELSE coalesce('aggregate ' || (p.message).aggregate_type || ' '
+                                                || (p.message).aggregate_id, 'subject ' || (p.message).subject) END,
+                             (p.message).event_id), '' ORDER BY p.id)
+    FROM (SELECT min(h.id) FROM outbox.parked_message h WHERE h.subscription = $1 AND h.holds AND NOT h.waits
+          GROUP BY h.order_key ORDER BY 1 LIMIT 5) first (id)
+    JOIN outbox.parked_message p USING (id)
+$$;
+COMMENT ON FUNCTION outbox.parked_aggregates IS
+'part of outbox.health(): names up to five aggregates that a subscription has parked, each with its first event';
 CREATE OR REPLACE FUNCTION outbox.subscription_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
@@ -2271,17 +2582,22 @@ BEGIN
             UNION ALL
             SELECT 'subscription_failing', format('subscription %s/%s has messages waiting for another attempt: %s; last error: %s', s.stream, s.durable, count(*),
                        (array_agg(outbox.shown_failure(NULL, f.error_code, s.run_as, s.handler, f.stream_sequence)
-                                  || coalesce(' (event ' || f.event_id || ')', '')
+                                  || coalesce(' (event ' || f.event_id || coalesce(' of aggregate ' || f.aggregate, '')
+                                              || ')', '')
                                   ORDER BY f.failed_at DESC))[1]), NULL
             -- Of a message that waits in the worker's memory, the database has only the sequence.
-            FROM (SELECT m.subscription, m.error_code, m.stream_sequence, m.failed_at, NULL::uuid AS event_id
+            FROM (SELECT m.subscription, m.error_code, m.stream_sequence, m.failed_at, NULL::uuid AS event_id,
+                         NULL AS aggregate
                   FROM outbox.subscription_failure m
                   UNION ALL
-                  SELECT m.subscription, m.error_code, (m.message).stream_sequence, m.parked_at, (m.message).event_id
+                  SELECT m.subscription, m.error_code, (m.message).stream_sequence, m.parked_at, (m.message).event_id,
+                         (m.message).aggregate_type || ' ' || (m.message).aggregate_id
                   FROM outbox.parked_message m WHERE m.due_at > '-infinity' AND m.waits) f
             JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
             UNION ALL
-            SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)),
+            SELECT 'messages_parked',
+                   format('subscription %s/%s has parked messages: %s%s', s.stream, s.durable, count(*),
+                          outbox.parked_aggregates(s.id)),
                    format(CASE WHEN max(p.attempts) = 0
                           THEN 'They only waited behind another message. Run SELECT outbox.retry_parked(%1$L, %2$L);'
                           ELSE 'List them with SELECT id, event_id, last_error FROM outbox.parked_messages '
@@ -2289,9 +2605,9 @@ BEGIN
                           'SELECT outbox.retry_parked(%1$L, %2$L); to give up the oldest failed one instead, run '
                           'SELECT outbox.discard_parked(%1$L, %2$L, %3$s); SELECT outbox.retry_parked(%1$L, %2$L);' END,
                           s.stream, s.durable, min(p.id) FILTER (WHERE p.attempts <> 0))
-                   || ' -- Under the policy skip, a retried message is handled after later ones of its aggregate.'
+                   || ' -- A message that was parked under the policy skip is handled after later ones of its aggregate.'
             FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
-            WHERE NOT p.waits GROUP BY s.stream, s.durable;
+            WHERE NOT p.waits GROUP BY s.id;
     END IF;
 END $$;
 CALL outbox.declare_reason('subscription_stopped', 'critical', found_by => 'outbox.subscription_findings',
@@ -2426,6 +2742,46 @@ VALUES ('operator', 'EXECUTE', 'erase_received', '1.6.0');
 
 -- ---- sql/install/queue/health.sql
 
+CREATE OR REPLACE FUNCTION outbox.queue_failure_findings(s outbox.subscription, OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    -- A handler's error may quote the message, so monitors get only its place.
+    RETURN QUERY
+        SELECT 'subscription_failing',
+               format('queue %s/%s has messages waiting for another attempt: %s; last error at sequence %s, '
+                      'event %s', s.stream, s.durable, outbox.capped(count(*)), (array_agg(f.stream_sequence))[1],
+                      (array_agg(f.event_id))[1]),
+               format('List them with SELECT event_id, attempts, last_error FROM outbox.failing_messages '
+                      'WHERE (stream, durable) = (%1$L, %2$L); the queue''s role reads outbox.own_failing_messages '
+                      'instead, which has the whole errors. Repair the handler; the messages are retried by '
+                      'themselves. To park the named event until you retry or discard it, run '
+                      'SELECT outbox.park_message(%2$L, %3$L);', s.stream, s.durable, (array_agg(f.event_id))[1])
+        FROM (SELECT m.stream_sequence, m.event_id FROM outbox.queued_failing m WHERE m.subscription = s.id
+              ORDER BY m.failed_at DESC LIMIT 1000) f
+        HAVING count(*) > 0;
+    RETURN QUERY
+        SELECT 'messages_parked',
+               format('queue %s/%s has parked messages: %s%s', s.stream, s.durable, outbox.capped(count(*)), (
+                   SELECT string_agg(format('; %s waits for event %s', coalesce(
+                              'aggregate ' || (h.message).aggregate_type || ' ' || (h.message).aggregate_id,
+                              'subject ' || (h.message).subject), h.event_id), '' ORDER BY h.failed_at)
+                   FROM (SELECT o.message, o.event_id, o.failed_at FROM outbox.queued_message o
+                         WHERE o.subscription = s.id AND o.parked AND o.failed_at IS NOT NULL
+                         ORDER BY o.failed_at LIMIT 5) h)),
+               format(CASE WHEN NOT bool_or(p.has_failed)
+                      THEN 'They only waited behind another message. Run SELECT outbox.retry_parked(%1$L, %2$L);'
+                      ELSE 'List them with SELECT id, event_id, last_error FROM outbox.parked_messages '
+                           'WHERE (stream, durable) = (%1$L, %2$L); repair the handler, and run '
+                           'SELECT outbox.retry_parked(%1$L, %2$L); to give up a failed one instead, run '
+                           'SELECT outbox.discard_parked(%1$L, %2$L, %3$s); SELECT outbox.retry_parked(%1$L, %2$L);'
+                      END,
+                      s.stream, s.durable, min(p.id) FILTER (WHERE p.has_failed))
+        FROM (SELECT m.id, m.has_failed FROM outbox.queued_message first, LATERAL (
+                  SELECT o.id, o.last_error IS NOT NULL AS has_failed FROM outbox.queued_message o
+                  WHERE o.order_key = first.order_key OFFSET 0) m
+              WHERE first.subscription = s.id AND first.parked AND first.failed_at IS NOT NULL LIMIT 1000) p
+        HAVING count(*) > 0;
+END $$;
 CALL outbox.declare_reason('queue_unattended', 'critical', found_by => 'outbox.queue_findings',
     section => 'Queue is not handled', meaning => 'a queue has due messages that no handler receives',
     remedy => 'Start the handlers of this queue, and look for errors in their logs.');
@@ -2817,6 +3173,47 @@ COMMENT ON COLUMN outbox.lint_functions.source IS 'its text without comments';
 CALL outbox.fix_settings('outbox.lint_for');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'lint');
 INSERT INTO outbox.privileges VALUES ('producer', 'EXECUTE', 'lint', NULL, '1.3.0');
+
+-- ---- sql/install/monitor/causes.sql
+
+CREATE OR REPLACE FUNCTION outbox.causes_of(reason text) RETURNS text[]
+LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    no_commits CONSTANT text[] := '{standby_absent}';
+    no_workers CONSTANT text[] := '{wrong_version, not_armed, invalid_setting}';
+    no_relay CONSTANT text[] := '{relay_waits_for_lock, relay_failed, relay_missing, relay_frozen, relays_off}';
+    no_stream CONSTANT text[] := '{not_connected, stream_trouble, sidecar_denied, circuit_open}';
+    no_publishing CONSTANT text[] := no_workers || no_commits || no_relay || no_stream || '{source_unreachable}';
+BEGIN
+    RETURN CASE
+        WHEN reason IN ('transaction_open', 'snapshot_held', 'tables_locked', 'relay_waits_for_lock',
+                        'worker_waits_for_lock', 'relay_frozen')
+            THEN no_commits
+        WHEN reason IN ('relay_missing', 'relays_missing')
+            THEN no_workers || '{launcher_missing, relay_waits_for_lock}'
+        WHEN reason = 'waits_for_worker'
+            THEN '{launcher_missing}'
+        WHEN reason = 'events_retried'
+            THEN no_workers || no_stream
+        WHEN reason IN ('backlog_late', 'source_late')
+            THEN no_publishing || '{events_retried, too_many_waiting, aggregates_blocked}'
+        WHEN reason IN ('max_pending_reached', 'too_many_waiting')
+            THEN no_publishing || '{aggregates_blocked, paused, events_retried}'
+        WHEN reason = 'replay_stopped'
+            THEN no_workers
+        WHEN reason = 'source_unreachable'
+            THEN '{wrong_version}'
+        WHEN reason = 'retention_held_up'
+            THEN no_workers || no_commits || '{archive_failing}'
+        WHEN reason = 'subscription_stopped'
+            THEN no_workers || no_commits
+        WHEN reason = 'subscription_late'
+            THEN no_workers || no_commits || '{subscription_paused, subscription_stopped, consumer_in_use}'
+                 || '{subscription_blocked, queue_unattended, subscription_failing, subscription_denied}'
+        WHEN reason = 'queue_full'
+            THEN '{subscription_stopped, queue_unattended, subscription_failing}'
+    END;
+END $$;
 
 -- ---- sql/install/monitor/health.sql
 

@@ -108,9 +108,29 @@ warn_without_relay(OutboxDatabase *database)
 			 errhint("Raise \"outbox.workers\". A test without NATS can read outbox.history() instead.")));
 }
 
+/* Explains a timeout if a dead letter blocks its aggregate, because a longer timeout would not help. */
+static void
+warn_of_blocking(void)
+{
+	bool is_blocked;
+
+	PushActiveSnapshot(GetLatestSnapshot());
+	outbox_spi_connect();
+	outbox_spi_execute("SELECT FROM outbox.delivery WHERE state = 'b' LIMIT 1", 0, NULL, NULL, NULL, true, 1);
+	is_blocked = SPI_processed > 0;
+	SPI_finish();
+	PopActiveSnapshot();
+	if (is_blocked)
+		ereport(WARNING,
+				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+				 errmsg("outbox.flush() cannot succeed while a dead letter blocks its aggregate"),
+				 errdetail("The aggregate waits until the dead letter is redriven or discarded."),
+				 errhint("outbox.health() names the event, and the command that frees the aggregate.")));
+}
+
 /*
- * outbox.flush(timeout interval): waits until everything that was committed
- * before the call is published or a dead letter. False: not within the timeout.
+ * outbox.flush(timeout interval): waits until everything that was committed before the call is published, discarded,
+ * or a dead letter that blocks nothing. False: not within the timeout.
  */
 Datum
 outbox_flush(PG_FUNCTION_ARGS)
@@ -148,6 +168,7 @@ outbox_flush(PG_FUNCTION_ARGS)
 		if (outbox_clock_now() >= until)
 		{
 			warn_without_relay(database);
+			warn_of_blocking();
 			PG_RETURN_BOOL(false);
 		}
 		/* Only a relay can answer, and the last one may have given its worker back. */

@@ -359,8 +359,8 @@ define_relay_settings(void)
 							"Failures of the connection, the server or the stream do not count.",
 							&outbox_max_attempts, 10, 1, INT_MAX, PGC_SUSET, 0, NULL, NULL, NULL);
 	DefineCustomEnumVariable("outbox.poison_policy", "What happens to the later events of a dead letter's aggregate.",
-							 "With skip they go on, with block they wait for an operator, and with park they become dead letters too.",
-							 &outbox_poison_policy, OUTBOX_POISON_SKIP, poison_policies, PGC_SUSET, 0, NULL, NULL, NULL);
+							 "With block they wait for an operator, with park they become dead letters too, and with skip they overtake it.",
+							 &outbox_poison_policy, OUTBOX_POISON_BLOCK, poison_policies, PGC_SUSET, 0, NULL, NULL, NULL);
 	DefineCustomBoolVariable("outbox.preserve_aggregate_order", "Publishes the events of an aggregate one after the other.",
 							 "If it is off, events are sent by priority and arrival, and can overtake a failing event.",
 							 &outbox_preserve_aggregate_order, true, PGC_SUSET, 0, NULL, NULL, NULL);

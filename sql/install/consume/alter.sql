@@ -89,7 +89,9 @@ BEGIN
             USING DETAIL = 'The subscription still skips the events that it has handled, also in a replay.',
             HINT = 'To handle them again, keep the default inbox and call outbox.rewind_subscription().';
     END IF;
-    PERFORM outbox.check_order(altered) WHERE ordered IS NOT NULL OR poison_policy IS NOT NULL;
+    -- The default policy is no reason for a warning.
+    PERFORM outbox.check_order(altered)
+    WHERE poison_policy IS NOT NULL OR ordered IS NOT NULL AND altered.poison_policy = 'block';
     PERFORM outbox.check_filter(
         CASE WHEN altered.route IS NULL THEN subject ELSE replace(subject, '{partition}', '*') END) WHERE subject <> '';
     PERFORM outbox.tell_consumers(true);
@@ -108,3 +110,37 @@ COMMENT ON FUNCTION outbox.alter_subscription IS
 An empty `subject` or `inbox` restores the default';
 
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'alter_subscription', NULL, '1.2.0');
+
+-- Where skip was the default, nothing has recorded whether a user chose it. So each subscription is named.
+CREATE FUNCTION outbox.replace_default_skip() RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    changed record;
+BEGIN
+    FOR changed IN
+        WITH updated AS (
+            UPDATE outbox.subscription s SET poison_policy = 'park', revision = s.revision + 1
+            WHERE s.poison_policy = 'skip' AND s.handler IS NOT NULL
+            RETURNING s.*
+        )
+        SELECT n.name, u.durable, count(p.id) AS parked
+        FROM updated u
+        -- The name of a route stands for all its partitions, so it is used only if they all change.
+        CROSS JOIN LATERAL (
+            SELECT CASE WHEN bool_and(o.poison_policy = 'skip') THEN u.route ELSE u.stream END AS name
+            FROM outbox.subscription o WHERE o.route = u.route AND o.durable = u.durable) n
+        LEFT JOIN outbox.parked_message p ON p.subscription = u.id AND NOT p.waits
+        WHERE u.ordered
+        GROUP BY n.name, u.durable ORDER BY n.name, u.durable
+    LOOP
+        RAISE WARNING 'subscription %/% now has the poison_policy park', changed.name, changed.durable
+            USING DETAIL = 'It had skip, under which later messages pass one that is parked.' || CASE
+                WHEN changed.parked = 0 THEN ''
+                ELSE format(' Messages that are already parked: %s. They now hold up their aggregates. A retry '
+                            'handles them after the messages that have passed them.', changed.parked) END,
+            HINT = format('To go back, run SELECT outbox.alter_subscription(%L, %L, poison_policy => ''skip'');',
+                          changed.name, changed.durable);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.replace_default_skip() IS
+'part of the update and of outbox.arm(): gives park to the subscriptions of a version whose default was skip';

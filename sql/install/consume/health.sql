@@ -1,5 +1,20 @@
 -- -------------------------------------------- the health of subscriptions
 
+-- A message that is no event of an aggregate is grouped by its subject, and a bare event holds up all aggregates.
+CREATE FUNCTION outbox.parked_aggregates(subscription integer) RETURNS text
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT string_agg(format('; %s waits for event %s',
+                             CASE WHEN p.order_key = -1 THEN 'every aggregate'
+                                  ELSE coalesce('aggregate ' || (p.message).aggregate_type || ' '
+                                                || (p.message).aggregate_id, 'subject ' || (p.message).subject) END,
+                             (p.message).event_id), '' ORDER BY p.id)
+    FROM (SELECT min(h.id) FROM outbox.parked_message h WHERE h.subscription = $1 AND h.holds AND NOT h.waits
+          GROUP BY h.order_key ORDER BY 1 LIMIT 5) first (id)
+    JOIN outbox.parked_message p USING (id)
+$$;
+COMMENT ON FUNCTION outbox.parked_aggregates IS
+'part of outbox.health(): names up to five aggregates that a subscription has parked, each with its first event';
+
 CREATE FUNCTION outbox.subscription_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
@@ -90,17 +105,22 @@ BEGIN
             UNION ALL
             SELECT 'subscription_failing', format('subscription %s/%s has messages waiting for another attempt: %s; last error: %s', s.stream, s.durable, count(*),
                        (array_agg(outbox.shown_failure(NULL, f.error_code, s.run_as, s.handler, f.stream_sequence)
-                                  || coalesce(' (event ' || f.event_id || ')', '')
+                                  || coalesce(' (event ' || f.event_id || coalesce(' of aggregate ' || f.aggregate, '')
+                                              || ')', '')
                                   ORDER BY f.failed_at DESC))[1]), NULL
             -- Of a message that waits in the worker's memory, the database has only the sequence.
-            FROM (SELECT m.subscription, m.error_code, m.stream_sequence, m.failed_at, NULL::uuid AS event_id
+            FROM (SELECT m.subscription, m.error_code, m.stream_sequence, m.failed_at, NULL::uuid AS event_id,
+                         NULL AS aggregate
                   FROM outbox.subscription_failure m
                   UNION ALL
-                  SELECT m.subscription, m.error_code, (m.message).stream_sequence, m.parked_at, (m.message).event_id
+                  SELECT m.subscription, m.error_code, (m.message).stream_sequence, m.parked_at, (m.message).event_id,
+                         (m.message).aggregate_type || ' ' || (m.message).aggregate_id
                   FROM outbox.parked_message m WHERE m.due_at > '-infinity' AND m.waits) f
             JOIN outbox.subscription s ON s.id = f.subscription GROUP BY s.stream, s.durable
             UNION ALL
-            SELECT 'messages_parked', format('subscription %s/%s has parked messages: %s', s.stream, s.durable, count(*)),
+            SELECT 'messages_parked',
+                   format('subscription %s/%s has parked messages: %s%s', s.stream, s.durable, count(*),
+                          outbox.parked_aggregates(s.id)),
                    format(CASE WHEN max(p.attempts) = 0
                           THEN 'They only waited behind another message. Run SELECT outbox.retry_parked(%1$L, %2$L);'
                           ELSE 'List them with SELECT id, event_id, last_error FROM outbox.parked_messages '
@@ -108,9 +128,9 @@ BEGIN
                           'SELECT outbox.retry_parked(%1$L, %2$L); to give up the oldest failed one instead, run '
                           'SELECT outbox.discard_parked(%1$L, %2$L, %3$s); SELECT outbox.retry_parked(%1$L, %2$L);' END,
                           s.stream, s.durable, min(p.id) FILTER (WHERE p.attempts <> 0))
-                   || ' -- Under the policy skip, a retried message is handled after later ones of its aggregate.'
+                   || ' -- A message that was parked under the policy skip is handled after later ones of its aggregate.'
             FROM outbox.parked_message p JOIN outbox.subscription s ON s.id = p.subscription
-            WHERE NOT p.waits GROUP BY s.stream, s.durable;
+            WHERE NOT p.waits GROUP BY s.id;
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.subscription_findings() IS 'subscriptions that don''t work, for outbox.health()';

@@ -107,11 +107,14 @@ BEGIN
     SELECT s.subject INTO filter FROM outbox.subscription s WHERE s.stream = stream AND s.durable = durable FOR UPDATE;
     UPDATE outbox.subscription_position p SET open = '{}' FROM outbox.subscription s
     WHERE s.id = p.subscription AND s.stream = stream AND s.durable = durable AND s.subject <> coalesce(subject, '');
-    INSERT INTO outbox.subscription AS s (id, stream, durable, subject, handler, run_as, from_time, ordered, max_attempts, ack_wait, batch_size, route)
+    -- An unordered subscription gets park too. It holds nothing back there, and is in place once there is an order.
+    INSERT INTO outbox.subscription AS s (
+        id, stream, durable, subject, handler, run_as, from_time, ordered, max_attempts, ack_wait, batch_size, route,
+        poison_policy)
     OVERRIDING SYSTEM VALUE
     VALUES (outbox.unused_id('subscription'), stream, durable, coalesce(subject, ''),
             outbox.checked_handler(handler, run_as), run_as,
-            from_time, ordered, max_attempts, ack_wait, batch_size, route)
+            from_time, ordered, max_attempts, ack_wait, batch_size, route, 'park')
     ON CONFLICT ON CONSTRAINT subscription_stream_durable_key DO UPDATE SET
         revision = s.revision + 1, subject = EXCLUDED.subject, handler = EXCLUDED.handler, run_as = EXCLUDED.run_as,
         ordered = EXCLUDED.ordered, max_attempts = EXCLUDED.max_attempts, ack_wait = EXCLUDED.ack_wait, batch_size = EXCLUDED.batch_size,
@@ -124,7 +127,8 @@ BEGIN
         RAISE WARNING 'subscription %/% loses its subject filter "%"', stream, durable, filter
             USING HINT = 'Pass subject again, or change single options with outbox.alter_subscription().';
     END IF;
-    PERFORM outbox.check_order(s) FROM outbox.subscription s WHERE s.stream = stream AND s.durable = durable;
+    PERFORM outbox.check_order(s) FROM outbox.subscription s
+    WHERE s.stream = stream AND s.durable = durable AND s.poison_policy = 'block';
 END $$;
 COMMENT ON FUNCTION outbox.subscribe_stream IS 'part of outbox.subscribe(): checks and stores the subscription of one stream';
 

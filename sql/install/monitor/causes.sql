@@ -22,7 +22,7 @@ BEGIN
         WHEN reason = 'events_retried'
             THEN no_workers || no_stream
         WHEN reason IN ('backlog_late', 'source_late')
-            THEN no_publishing || '{events_retried, too_many_waiting}'
+            THEN no_publishing || '{events_retried, too_many_waiting, aggregates_blocked}'
         WHEN reason IN ('max_pending_reached', 'too_many_waiting')
             THEN no_publishing || '{aggregates_blocked, paused, events_retried}'
         WHEN reason = 'replay_stopped'

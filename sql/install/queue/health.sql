@@ -24,7 +24,13 @@ BEGIN
         HAVING count(*) > 0;
     RETURN QUERY
         SELECT 'messages_parked',
-               format('queue %s/%s has parked messages: %s', s.stream, s.durable, outbox.capped(count(*))),
+               format('queue %s/%s has parked messages: %s%s', s.stream, s.durable, outbox.capped(count(*)), (
+                   SELECT string_agg(format('; %s waits for event %s', coalesce(
+                              'aggregate ' || (h.message).aggregate_type || ' ' || (h.message).aggregate_id,
+                              'subject ' || (h.message).subject), h.event_id), '' ORDER BY h.failed_at)
+                   FROM (SELECT o.message, o.event_id, o.failed_at FROM outbox.queued_message o
+                         WHERE o.subscription = s.id AND o.parked AND o.failed_at IS NOT NULL
+                         ORDER BY o.failed_at LIMIT 5) h)),
                format(CASE WHEN NOT bool_or(p.has_failed)
                       THEN 'They only waited behind another message. Run SELECT outbox.retry_parked(%1$L, %2$L);'
                       ELSE 'List them with SELECT id, event_id, last_error FROM outbox.parked_messages '

@@ -100,6 +100,27 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.chosen_dead_letters IS 'the positions of the dead letters that match all arguments given';
 
+-- A dead letter keeps its state when the policy changes, so skipped ones can be left from an earlier policy.
+CREATE FUNCTION outbox.refuse_overtaken(positions bigint[]) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    policy text := current_setting('outbox.poison_policy');
+    skipped bigint := (SELECT count(*) FROM outbox.delivery d WHERE d.position = ANY (positions) AND d.state = 'f');
+BEGIN
+    IF skipped > 0 AND policy <> 'skip' AND current_setting('outbox.preserve_aggregate_order')::boolean THEN
+        RAISE object_not_in_prerequisite_state
+            USING MESSAGE = 'later events may have overtaken some of these dead letters',
+            DETAIL = format('They would arrive out of order, although outbox.poison_policy is %s. '
+                            'Dead letters that were skipped: %s.', policy, skipped),
+            HINT = 'To redrive all others, run SELECT outbox.redrive(event_id) FROM outbox.dead_letters '
+                   'WHERE state <> ''skipped'' ORDER BY position; to send the skipped ones out of order, name each, '
+                   'as in SELECT outbox.redrive(event_id) FROM outbox.dead_letters WHERE state = ''skipped'' '
+                   'ORDER BY position;';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.refuse_overtaken IS
+'part of outbox.redrive(): refuses skipped dead letters if the policy keeps the order';
+
 CREATE FUNCTION outbox.redrive(
     event_id uuid DEFAULT NULL, aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL,
     error_code integer DEFAULT NULL, failed_after timestamptz DEFAULT NULL, failed_before timestamptz DEFAULT NULL,
@@ -116,6 +137,7 @@ BEGIN
     IF positions = '{}' THEN
         RETURN 0;
     END IF;
+    PERFORM outbox.refuse_overtaken(positions) WHERE event_id IS NULL;
     parked := ARRAY(SELECT DISTINCT d.agg_hash FROM outbox.delivery d WHERE d.position = ANY (positions) AND d.state = 'p');
     -- A parked aggregate comes back as a whole. All rows are locked in one order, or two calls at once might deadlock.
     SELECT array_agg(pos) INTO positions
@@ -143,7 +165,8 @@ BEGIN
     RETURN redriven;
 END $$;
 COMMENT ON FUNCTION outbox.redrive IS
-'sends again the dead letters that match all given arguments, or all dead letters without arguments, and returns their number. They keep their event_id and get new attempts. A parked aggregate is sent as a whole, in order';
+'sends again the dead letters that match all given arguments, or all dead letters without arguments, and returns their number. They keep their event_id and get new attempts. A parked aggregate is sent as a whole, in order.
+A skipped dead letter arrives after later events. So under the policies block and park, it must be named by its event_id, or the call fails with SQLSTATE 55000';
 
 CREATE FUNCTION outbox.discard(
     reason text,

@@ -30,6 +30,41 @@ END $$;
 COMMENT ON FUNCTION outbox.trouble() IS
 'counts the dead letters, the aggregates that they block, and the events that wait for another attempt. It also returns the last error and the time of the oldest block. Unlike outbox.health(), it reads all such events';
 
+-- An aggregate's first dead letter has failed before its others, so the oldest failures include it.
+CREATE FUNCTION outbox.oldest_blocks(
+    OUT rank bigint, OUT event_id uuid, OUT aggregate text, OUT agg_hash bigint, OUT is_parked boolean)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE
+SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+        WITH heads AS (
+            SELECT DISTINCT ON (f.agg_hash) f.* FROM unnest('{b,p}'::"char"[]) v (state), LATERAL (
+                SELECT d.agg_hash, d.position, d.state, d.failed_at FROM outbox.delivery d
+                WHERE d.state <> 'd' AND d.state = v.state ORDER BY d.failed_at LIMIT 1000) f
+            ORDER BY f.agg_hash, f.position
+        ), oldest AS (
+            SELECT row_number() OVER (ORDER BY h.position) AS rank, h.* FROM heads h ORDER BY h.position LIMIT 5
+        )
+        SELECT o.rank, e.event_id, e.aggregate_type || ' ' || e.aggregate_id, o.agg_hash, o.state = 'p'
+        FROM oldest o, LATERAL (SELECT l.event_id, l.aggregate_type, l.aggregate_id FROM outbox.log l
+                                WHERE l.position = o.position LIMIT 1) e
+        ORDER BY o.rank;
+END $$;
+COMMENT ON FUNCTION outbox.oldest_blocks() IS
+'part of outbox.health(): up to five aggregates that wait for a dead letter, each with that event';
+
+CREATE FUNCTION outbox.unblocking_advice(event_id uuid, agg_hash bigint, is_parked boolean) RETURNS text
+LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT format('List them with SELECT * FROM outbox.blocked_aggregates; to free the first named one, repair the '
+                  'cause, and run SELECT outbox.redrive(%1$L); to give up its event instead, run '
+                  'SELECT outbox.discard(''unwanted'', %1$L);', $1)
+        || CASE WHEN $3 THEN format(' SELECT outbox.redrive(event_id) FROM outbox.dead_letters '
+                                    'WHERE agg_hash = %s AND state = ''parked'' LIMIT 1;', $2)
+                ELSE '' END
+$$;
+COMMENT ON FUNCTION outbox.unblocking_advice IS 'part of outbox.health(): the commands that free a blocked aggregate';
+
 -- Of more events than this it tells no number: counting them would cost more than the number is worth.
 CREATE FUNCTION outbox.failure_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
@@ -40,10 +75,12 @@ DECLARE
     store_failed CONSTANT integer := 10077;
     aggregates bigint;
     example bigint;
-    advice CONSTANT text := 'List them with SELECT * FROM outbox.%s; repair the cause, and run '
+    blocks record;
+    advice CONSTANT text := 'List them with SELECT * FROM outbox.dead_letters; repair the cause, and run '
         'SELECT outbox.redrive(); to give up one event instead, run '
         'SELECT outbox.discard(''unwanted'', event_id) FROM outbox.dead_letters WHERE position = %s;';
-    price CONSTANT text := ' -- Under the policy skip, a redriven event arrives after later ones of its aggregate.';
+    price CONSTANT text := ' -- A redriven event that was skipped arrives after later ones of its aggregate.';
+    has_skipped boolean;
     repeats text;
 BEGIN
     -- A bridge has given such an event a new id, which no inbox knows.
@@ -54,12 +91,18 @@ BEGIN
     INTO repeats
     FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state IN ('f', 'b', 'p') LIMIT most) x
     WHERE x.last_error ~ 'was used before' LIMIT 1;
-    SELECT count(*), count(DISTINCT x.agg_hash), min(x.position) INTO n, aggregates, example
+    SELECT count(*), count(DISTINCT x.agg_hash) INTO n, aggregates
     FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state IN ('b', 'p') LIMIT most) x;
     IF n > 0 THEN
+        SELECT string_agg(format('; aggregate %s waits for event %s', b.aggregate, b.event_id), '' ORDER BY b.rank)
+                   AS names,
+               min(outbox.unblocking_advice(b.event_id, b.agg_hash, b.is_parked)) FILTER (WHERE b.rank = 1) AS advice
+        INTO blocks FROM outbox.oldest_blocks() b;
         RETURN QUERY
-            SELECT 'aggregates_blocked', format('aggregates blocked by a failed event: %s; the oldest block began at %s', concat(CASE WHEN n = most THEN 'at least ' END, aggregates), min(f.failed_at)),
-                   concat(repeats, format(advice, 'blocked_aggregates', example))
+            SELECT 'aggregates_blocked',
+                   format('aggregates blocked by a failed event: %s; the oldest block began at %s%s',
+                          concat(CASE WHEN n = most THEN 'at least ' END, aggregates), min(f.failed_at), blocks.names),
+                   coalesce(repeats, '') || blocks.advice
             FROM (VALUES ('b'::"char"), ('p')) v(state), LATERAL (
                 SELECT d.failed_at FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = v.state ORDER BY d.failed_at LIMIT 1) f;
     END IF;
@@ -74,12 +117,12 @@ BEGIN
                     FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = 'r' LIMIT most) x
                     HAVING bool_and(x.last_code = store_failed));
     END IF;
-    SELECT count(*), min(x.position) INTO n, example
+    SELECT count(*), min(x.position), bool_or(x.state = 'f') INTO n, example, has_skipped
     FROM (SELECT * FROM outbox.delivery d WHERE d.state <> 'd' AND d.state IN ('f', 'b', 'p') LIMIT most) x;
     IF n > 0 THEN
         RETURN QUERY
             SELECT 'dead_letters', format('dead letters: %s; last error: %s', concat(CASE WHEN n = most THEN 'at least ' END, n), outbox.last_failure('{f,b,p}')),
-                   concat(repeats, format(advice, 'dead_letters', example), price);
+                   concat(repeats, format(advice, example), CASE WHEN has_skipped THEN price END);
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.failure_findings() IS 'events that have failed, for outbox.health(): up to 1,000 of each kind are counted';

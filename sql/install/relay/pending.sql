@@ -19,8 +19,8 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{r
 CREATE FUNCTION outbox.flush(timeout interval DEFAULT '30 s') RETURNS boolean
 LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS 'MODULE_PATHNAME', 'outbox_flush';
 COMMENT ON FUNCTION outbox.flush(interval) IS
-'waits until every event that was committed before the call is published, is a dead letter or is discarded.
-Returns false if the timeout ends first.
+'waits until every event that was committed before the call is published, is discarded, or is a skipped or parked dead letter.
+Returns false if the timeout ends first, and warns if a dead letter then blocks its aggregate.
 On a sidecar it covers the events that the bridge has read, and also waits for the lease';
 
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'flush');

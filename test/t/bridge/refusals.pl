@@ -31,6 +31,23 @@ my $used = put($node, 'original', 'original');
 states('original', 'published', 'an event is published');
 ok(wait_source($node, ''), 'and its id is free again on the source');
 
+# The source keeps nothing that is finished, so it trims all the time.
+source_sql($node, 'app', q{
+	SELECT outbox.enqueue_text('order', '42', 'paid', repeat('x', 3000));
+	SELECT outbox.enqueue('order', '42', 'refunded', '{}'), outbox.enqueue('order', '43', 'paid', '{}')});
+states('43', 'published', 'other aggregates pass a dead letter');
+states('42', 'failed pending', 'but by default its own waits');
+ok(wait_source($node, 'paid refunded'), 'and the source keeps both events');
+my $head = $node->safe_psql('postgres', 'SELECT event_id FROM outbox.dead_letters');
+my $finding = q{FROM outbox.health() WHERE reason = 'aggregates_blocked'};
+ok(wait_for_query($node, 'shop', "SELECT detail ~ 'order 42 waits for event $head' $finding"),
+	"the source's health() names the aggregate and the event");
+my ($redrive) = grep { /redrive/ } remedy_statements($node->safe_psql('shop', "SELECT remedy $finding"));
+$node->safe_psql('postgres', $redrive);
+states('42', 'published published', 'and the command that frees it on the sidecar');
+is(join(' ', map { $_->{headers}{'ce-type'} } $nats->dump('OUTBOX', 'outbox.order.42.>')), 'paid refunded', 'in order');
+ok(wait_source($node, ''), 'then the source removes them');
+
 my %after = (skip => 'published', block => 'pending', park => 'failed');
 foreach my $policy (qw(skip block park))
 {
@@ -50,7 +67,7 @@ foreach my $policy (qw(skip block park))
 }
 
 # Rows that enqueue() would not have written
-$node->safe_psql('postgres', 'ALTER SYSTEM RESET outbox.poison_policy');
+$node->safe_psql('postgres', 'ALTER SYSTEM SET outbox.poison_policy = skip');
 $node->restart;
 source_sql(
 	$node, 'owner', q{
@@ -61,7 +78,7 @@ source_sql(
 	UPDATE outbox.source_event SET created_at = '10001-01-01' WHERE event_type = 'time';
 	UPDATE outbox.source_event SET event_type = repeat('é', 300) WHERE event_type = 'name';
 	COMMIT});
-states('bad', 'failed failed failed failed published', 'malformed events stop nothing');
+states('bad', 'failed failed failed failed published', 'under skip, malformed events stop nothing');
 is($node->safe_psql('postgres', 'SELECT outbox.redrive()'), 4, 'they are redriven');
 states('bad', 'failed failed failed failed published', 'and refused again');
 

@@ -55,14 +55,14 @@ sql(q{SELECT outbox.subscribe('OUTBOX', 'orphan', 'public.other', run_as => 'gon
 is($node->psql($db, q{SELECT outbox.subscribe('OUTBOX', 'orphan', 'public.other')}), 0, 'a superuser subscribes again after the role has gone');
 sql(q{SELECT outbox.unsubscribe('OUTBOX', 'orphan', forget => true)});
 
-is(as_service("SELECT $options FROM outbox.subscriptions"), '|public.handle|service|t|10|00:00:30|100|skip|OUTBOX/d|f', 'the defaults');
+is(as_service("SELECT $options FROM outbox.subscriptions"), '|public.handle|service|t|10|00:00:30|100|park|OUTBOX/d|f', 'the defaults');
 as_service(q{SELECT outbox.pause_subscription('OUTBOX', 'd');}
-	  . alter(q{subject => 'outbox.>', max_attempts => 3, poison_policy => 'park', skip_markers => true})
+	  . alter(q{subject => 'outbox.>', max_attempts => 3, poison_policy => 'skip', skip_markers => true})
 	  . alter(q{handler => 'public.other', ordered => false, ack_wait => '5 s', batch_size => 7, inbox => 'billing'}));
-is(shown("$options, state"), 'outbox.>|public.other|service|f|3|00:00:05|7|park|billing|t|paused', 'each call changes only what it names');
+is(shown("$options, state"), 'outbox.>|public.other|service|f|3|00:00:05|7|skip|billing|t|paused', 'each call changes only what it names');
 is(sql(q{SELECT count(*) FROM outbox.inbox WHERE consumer = 'billing'}), 1, 'the new inbox knows what was handled');
 as_service(q{SELECT outbox.subscribe('OUTBOX', 'd', 'public.other', subject => 'outbox.>')});
-is(shown($options), 'outbox.>|public.other|service|t|10|00:00:30|100|park|billing|t', 'subscribe() leaves the options that it lacks');
+is(shown($options), 'outbox.>|public.other|service|t|10|00:00:30|100|skip|billing|t', 'subscribe() leaves the options that it lacks');
 as_service(alter(q{subject => '', inbox => ''}));
 is(shown('subject, inbox'), '|OUTBOX/d', 'an empty text restores the default');
 like(($node->psql($db, alter('from_now => true')))[2], qr/WARNING: +from_now/, 'from_now does not move a subscription in silence');
@@ -94,7 +94,9 @@ sql(q{SELECT outbox.unsubscribe('OUTBOX', 'failing', forget => true)});
 
 sql(q{SELECT outbox.route('order', 'ORDERS', partitions => 2)});
 as_service(q{
-	SELECT outbox.subscribe('ORDERS', 'd', 'public.handle');
+	SELECT outbox.subscribe('ORDERS', 'd', 'public.handle')});
+is(shown('poison_policy'), "park\npark", 'partitions have the default policy');
+as_service(q{
 	SELECT outbox.alter_subscription('ORDERS', 'd', subject => 'orders.*.order.>', poison_policy => 'block', inbox => 'billing')});
 is(shown('subject, poison_policy'), "orders.0.order.>|block\norders.1.order.>|block", 'all partitions are changed');
 sql(q{SELECT outbox.route('order', 'ORDERS', partitions => 3)});

@@ -4,7 +4,7 @@
 use strict;
 use warnings;
 
-use OutboxHealth qw(remedy_statements);
+use OutboxHealth;
 use OutboxSql;
 use OutboxTest;
 use Test::More;
@@ -64,8 +64,28 @@ sql(q{
 		ELSIF substr(m.subject, 8) = ANY (listed) THEN
 			RAISE 'refused';
 		END IF;
-	END $$;
-	SELECT outbox.subscribe('OUTBOX', 'd', 'public.handle', max_attempts => 2, batch_size => 10)});
+	END $$});
+create_health_waits($node, $db);
+
+my $subscribe = q{SELECT outbox.subscribe('OUTBOX', 'd', 'public.handle', max_attempts => 2, batch_size => 10%s);};
+is(error_of(sprintf($subscribe, ', ordered => false')), '', 'an unordered subscription gets no warning');
+sql(sprintf($subscribe, ''));
+refuse(qw(c1 e1));
+enqueue(qw(c1 c2 d1));
+shows('d1', 'c1 c2', 'by default, no message passes a parked one, also if the subscription was unordered at first');
+enqueue('e1');
+reason('warning', 'messages_parked',
+	"order $_ waits for event " . sql("SELECT event_id FROM outbox.events WHERE event_type = '${_}1'"))
+  foreach qw(c e);
+refuse();
+follow_remedy(remedy('messages_parked') =~ s/to give up.*//r);
+shows('c1 c2 d1 e1', '', 'the remedy of health() frees the aggregates, in order');
+
+alter(q{poison_policy => 'skip', ordered => false});
+sql(sprintf($subscribe, ''));
+is(sql('SELECT poison_policy FROM outbox.subscriptions'), 'skip', 'a policy that was asked for stays');
+like(error_of(q{BEGIN; SELECT outbox.alter_subscription('OUTBOX', 'd', ordered => false, poison_policy => 'park')}),
+	qr/WARNING: .*holds back no message/, 'whoever asks for park without an order is warned');
 
 begin_case(q{poison_policy => 'park'}, qw(a1 a3));
 enqueue(qw(a1 a2 b1));
@@ -89,6 +109,7 @@ enqueue('a1', @many, 'b1');
 shows('b1', '', 'block: the aggregate waits, nothing is parked, and others go on');
 is(sql(q{SELECT string_agg(reason, ' ') FROM outbox.health() WHERE reason IN ('subscription_failing', 'messages_parked')}),
 	'subscription_failing', 'health() says that the handler fails');
+reason('warning', 'subscription_failing', 'event \S+ of aggregate order a');
 is(sql('SELECT last_error FROM outbox.subscriptions'), 'refused', '... and the view says why');
 is(sql(q{SELECT outbox.discard_parked('OUTBOX', 'd')}), 0, 'waiting messages are not discarded');
 refuse('end');
@@ -143,6 +164,7 @@ shows('', 'a1 a2 a3 a4', '... as is a later message of the aggregate');
 refuse('a2');
 retry();
 shows('a1', 'a2 a3 a4', '... which does not pass a bare event that fails');
+reason('warning', 'messages_parked', 'every aggregate waits for event');
 refuse();
 retry();
 shows('a1 a2 a3 a4', '', '... and all are retried in order');

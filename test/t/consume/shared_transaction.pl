@@ -74,7 +74,13 @@ sub send_batch
 	$nats->tool('create', $stream, "$stream.>");
 	$holder->query_safe('SELECT pg_advisory_lock(1)');
 	publish_messages([ "$stream.a", '', 'gate' ]);
-	sql("SET ROLE app; SELECT outbox.subscribe('$stream', 'd', 'public.handle', $options)");
+	# All messages have one subject, so only skip lets the neighbours of a parked one be handled.
+	sql(qq{
+		BEGIN;
+		SET LOCAL ROLE app;
+		SELECT outbox.subscribe('$stream', 'd', 'public.handle', $options);
+		SELECT outbox.alter_subscription('$stream', 'd', poison_policy => 'skip');
+		COMMIT});
 	wait_for_query($node, 'postgres', q{SELECT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND objid = 1 AND NOT granted)})
 	  or die 'the handler is not called';
 	publish_messages(map { message_of($stream, $_) } @words);

@@ -76,27 +76,28 @@ is($node->safe_psql($db, 'SELECT count(*) FROM (SELECT i < lag(i) OVER (PARTITIO
 	'in order within each aggregate');
 ok(wait_for_query($node, $db, q{SELECT state = 'active' AND position = 1200 AND held = 0 AND applied = 1200 AND duplicates = 0 AND failures = 0
 	AND last_error IS NULL AND run_as = 'app' AND handler = 'app.handle' FROM outbox.subscriptions}), 'the view says so') or diag(shown('*'));
-# A bad message: its aggregate waits, others go on; then it is parked, and its aggregate goes on.
+# A bad message: its aggregate waits, others go on; then it is parked, and the rest of its aggregate with it.
 $node->safe_psql($db, q{INSERT INTO app.bad VALUES ('order.bad')});
 # In one session: else a slow machine may have parked the first before the last is there.
 my ($bad) = split(/\n/, $node->safe_psql('postgres', q{
 	SELECT outbox.enqueue('order', '1', 'order.bad', '{"i": 2000}');
 	SELECT outbox.enqueue('order', '1', 'order.behind', '{"i": 2001}');
 	SELECT outbox.enqueue('order', '2', 'order.beside', '{"i": 2002}')}));
-ok(wait_for_query($node, $db, q{SELECT count(*) = 1 FROM outbox.parked_messages}), 'a bad message is parked');
-is($node->safe_psql($db, q{SELECT event_id = '} . $bad . q{', attempts, error_code, last_error, payload, convert_from(data, 'UTF8'), aggregate_id, headers ->> 'ce-type' FROM outbox.parked_messages}),
+ok(wait_for_query($node, $db, q{SELECT count(*) = 2 FROM outbox.parked_messages}), 'a bad message is parked, and its successor');
+is($node->safe_psql($db, q{SELECT event_id = '} . $bad . q{', attempts, error_code, last_error, payload, convert_from(data, 'UTF8'), aggregate_id, headers ->> 'ce-type' FROM outbox.parked_messages ORDER BY id LIMIT 1}),
 	't|10|P0001|bad event order.bad: It is bad.|{"i": 2000}|{"i": 2000}|1|order.bad', 'with all that is known of it');
-ok(wait_for_query($node, $db, q{SELECT count(*) = 1 FROM app.effects WHERE i = 2001}), 'then its aggregate goes on');
-is($node->safe_psql($db, q{SELECT string_agg(i::text, ' ' ORDER BY n) FROM app.effects WHERE i >= 2000}), '2002 2001', 'another one did not wait');
-ok(wait_for_query($node, $db, q{SELECT position = 1203 AND held = 0 AND failures = 10 AND parked = 1 AND applied = 1202 FROM outbox.subscriptions}), 'counted') or diag(shown('*'));
+is($node->safe_psql($db, q{SELECT string_agg(i::text, ' ' ORDER BY n) FROM app.effects WHERE i >= 2000}), '2002', 'another aggregate did not wait');
+ok(wait_for_query($node, $db, q{SELECT position = 1203 AND held = 0 AND failures = 10 AND parked = 2 AND applied = 1201 FROM outbox.subscriptions}), 'counted') or diag(shown('*'));
 is($node->safe_psql($db, 'SELECT count(*) FROM outbox.subscription_failure'), 0, 'no failure is left');
 
 # Retry: in vain, then with success; discard.
-is(as_app(q{SELECT outbox.retry_parked('OUTBOX', 'app')}), 1, 'retry');
+is(as_app(q{SELECT outbox.retry_parked('OUTBOX', 'app')}), 2, 'retry');
 ok(wait_for_query($node, $db, q{SELECT count(*) = 1 FROM outbox.parked_messages WHERE attempts = 11 AND NOT retry}), 'it fails again');
 $node->safe_psql($db, 'DELETE FROM app.bad');
-is(as_app(q{SELECT outbox.retry_parked('OUTBOX', 'app')}), 1, 'retry again');
+is(as_app(q{SELECT outbox.retry_parked('OUTBOX', 'app')}), 2, 'retry again');
 ok(wait_for_query($node, $db, q{SELECT NOT EXISTS (SELECT FROM outbox.parked_messages) AND count(*) = 1 FROM app.effects WHERE i = 2000}), 'it is handled');
+is($node->safe_psql($db, q{SELECT string_agg(i::text, ' ' ORDER BY n) FROM app.effects WHERE i >= 2000}),
+	'2002 2000 2001', 'before its successor');
 
 # Messages of others: no CloudEvents, no JSON, nothing valid, an id that is no UUID.
 $nats->tool('update', 'OUTBOX', 'outbox.>,foreign.>');

@@ -61,7 +61,13 @@ is(flush('20 s'), 't', 'true when the broker is back');
 is($node->safe_psql($db, q{SELECT publish_state FROM outbox.events WHERE event_type = 'frozen'}), 'published', 'and the event is published');
 
 $node->safe_psql($db, q{SELECT outbox.enqueue('poison', '1', 'e', jsonb_build_object('x', repeat('x', 3000)))});
-is(flush('20 s'), 't', 'a dead letter is terminal');
+ok(wait_for_query($node, $db, 'SELECT count(*) = 1 FROM outbox.dead_letters'), 'a dead letter blocks its aggregate');
+like(join('|', $node->psql($db, q{SELECT outbox.flush('100 ms')})), qr/^0\|f\|.*WARNING: .*dead letter.*health/s,
+	'flush() is then false, and says why');
+set('outbox.poison_policy', 'skip');
+$node->restart;
+$node->safe_psql($db, 'SELECT outbox.redrive()');
+is(flush('20 s'), 't', 'a skipped dead letter is terminal');
 is($node->safe_psql($db, q{SELECT count(*) FROM outbox.dead_letters}), 1, 'it is one');
 $node->safe_psql($db, q{SELECT outbox.pause(); SELECT outbox.redrive()});
 is(flush('500 ms'), 'f', 'a redriven one, paused, is not');

@@ -22,7 +22,6 @@ max_worker_processes = 16
 outbox.retry_base_delay = 20ms
 outbox.retry_max_delay = 200ms
 outbox.max_attempts = 1
-outbox.poison_policy = block
 CONF
 use_node($node, $db);
 create_health_waits($node, $db);

@@ -110,6 +110,7 @@ foreach my $case ([ skip => 'dead_letters' ], [ block => 'aggregates_blocked' ],
 }
 
 my $log = -s $node->logfile;
+alter_system($node, 'outbox.poison_policy = skip');
 my $id = as_app(q{SELECT outbox.enqueue_text('order', '72', 'placed', repeat('x', 9000))});
 my $logged = qr/becomes a dead letter\n.*\n.*HINT: (.*)\n/;
 $node->wait_for_log($logged, $log);

@@ -49,15 +49,17 @@ sub large
 	my ($type, $size) = @_;
 
 	$node->safe_psql($db, "SELECT outbox.enqueue_text('$type', '1', 'e', repeat('x', $size)); SELECT outbox.enqueue_text('$type', '1', 'e', 'next')");
+	states($type, '0|1') or return 0;
+	$node->safe_psql($db, "SELECT outbox.discard('too large', aggregate_type => '$type')");
 	return states($type, '1|1');
 }
 
-ok(large('account', 400_000), 'an event over the limit of the account is a dead letter, and the next one is published');
+ok(large('account', 400_000), 'an event over the limit of the account is a dead letter, and after its discard the next one is published');
 like(error('account'), qr/can never be stored: the account's limit is 300000 \(JetStream error 10002: /, '... with the limit');
 
 use_stream($node, 'SMALL', q{outbox.stream_config = '{"max_bytes": 50000, "discard": "new"}'});
 ok(wait_stream($node, 'SMALL', 'active'), 'a small stream');
-ok(large('stream', 60_000), 'an event over max_bytes of the stream is a dead letter, and the next one is published');
+ok(large('stream', 60_000), 'an event over max_bytes of the stream is a dead letter, and after its discard the next one is published');
 like(error('stream'), qr/can never be stored: the stream's max_bytes is 50000 \(JetStream error 10077: /, '... with the limit');
 
 $node->safe_psql($db, q{SELECT count(outbox.enqueue_text('full', '1', 'e', repeat('x', 30000))) FROM generate_series(1, 2)});

@@ -122,7 +122,8 @@ is(app('SELECT last_error FROM outbox.subscriptions'), 'secret', 'its role sees 
 unlike(sql('SET ROLE watcher; SELECT last_error FROM outbox.subscriptions'), qr/secret|^$/, 'a monitor its place');
 receive();
 give_back('c/1', 2, q{'secret'});
-reason('warning', 'messages_parked', 'queue OUTBOX/billing has parked messages: 2$');
+reason('warning', 'messages_parked',
+	'queue OUTBOX/billing has parked messages: 2; aggregate \S+ c waits for event ' . sql(q{SELECT id_of('c/1')}) . '$');
 is(sql('SELECT failures, parked FROM outbox.subscriptions'), '5|3', 'the counters have the failures')
   if !with_kit();
 is(reasons(), 'warning messages_parked', 'a parked message is neither failing nor late');
@@ -181,7 +182,7 @@ SQL
 sql(q{UPDATE outbox.queued_message SET attempts = 1, failed_at = now(), parked = id % 3 = 0,
 		due_at = CASE WHEN id % 3 > 0 THEN now() + '1 hour' END WHERE id % 3 < 2});
 reason('warning', 'subscription_late', 'at least 1000;');
-reason('warning', 'messages_parked', 'at least 1000$');
+reason('warning', 'messages_parked', 'at least 1000(; aggregate [^;]*){5}$');
 reason('warning', 'subscription_failing', 'at least 1000;');
 reads_of_health($monitor);
 cmp_ok(reads_of_health($monitor), '<', 6000, 'no finding reads all the 6,000 messages of its kind');

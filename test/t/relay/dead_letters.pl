@@ -41,6 +41,7 @@ sub enqueue_poisoned
 }
 
 # skip
+set_policy('skip');
 my $log_offset = -s $node->logfile;
 enqueue_poisoned('s');
 ok(wait_for_query($node, 'postgres', q{SELECT count(*) = 3 FROM outbox.events WHERE aggregate_id = 's' AND publish_state = 'published'}), 'skip: the others go on');
@@ -81,6 +82,7 @@ ok(wait_for_query($node, 'postgres', q{SELECT count(*) = 5 FROM outbox.dead_lett
 
 # the cause is removed
 $nats->tool('update', 'OUTBOX', 'outbox.>', '--max-msg-size', 1000000);
+set_policy('skip');
 is($node->safe_psql('postgres', q{SELECT outbox.redrive()}), 9, 'redrive of all');
 is($node->safe_psql('postgres', q{SELECT outbox.redrive()}), 0, 'and no second time');
 ok(wait_published($node, 'postgres', 14, timeout => 20), 'all published');

@@ -52,11 +52,11 @@ sub row
 	{
 		my $attempts = $row{class} eq 'event, permanent' ? 1 : 3;
 
-		ok(wait_for_query($node, $db, "SELECT publish_state = 'published' FROM outbox.events WHERE aggregate_id = '$name' AND event_type = 'e2'"),
-			"$name: the next event goes out");
+		wait_for_query($node, $db, "SELECT count(*) = 1 FROM outbox.dead_letters WHERE aggregate_id = '$name'");
+		is(states($node, $db, $name), 'e1=failed e2=pending', "$name: the next event waits");
 		like(event_row($node, $db, $name, 'e1'), qr/^failed\|$attempts\|JetStream error $row{code}: /, "$name: failed after $attempts attempts");
 		is($node->safe_psql($db, "SELECT attempts, error_code, state FROM outbox.dead_letters WHERE aggregate_id = '$name'"),
-			"$attempts|$row{code}|skipped", "$name: a dead letter");
+			"$attempts|$row{code}|blocks its aggregate", "$name: a dead letter");
 	}
 	else
 	{
@@ -123,7 +123,8 @@ $nats->tool('update', 'OUTBOX', '--max-msg-size', 5000);
 $counts = error_counts($node, $db);
 enqueue($node, $db, 'size', 'e1', payload => "repeat('x', 5001)");
 enqueue($node, $db, 'size', 'e2');
-ok(wait_for_query($node, $db, q{SELECT publish_state = 'published' FROM outbox.events WHERE aggregate_id = 'size' AND event_type = 'e2'}), 'size: the next event goes out');
+wait_for_query($node, $db, q{SELECT count(*) = 1 FROM outbox.dead_letters WHERE aggregate_id = 'size'});
+is(states($node, $db, 'size'), 'e1=failed e2=pending', 'size: the next event waits');
 like(event_row($node, $db, 'size', 'e1'), qr/^failed\|1\|JetStream error 10054: /, 'size: failed after one attempt');
 is(counts_since($node, $db, $counts), 'event, permanent', 'size: counted');
 $nats->tool('update', 'OUTBOX', '--max-msg-size', -1);

@@ -62,7 +62,7 @@ like($node->safe_psql($db, q{SELECT publish_state, attempts, next_attempt_at > n
 is(claim($one, 1, '5 s'), '1:e4', 'and it comes again after its back-off');
 is($one->query_safe(q{SELECT outbox.fail(position, 'never', 550, permanent => true) FROM outbox.events WHERE event_type = 'e4'}), 't', 'it fails for good');
 is($node->safe_psql($db, q{SELECT event_type, error_code, attempts FROM outbox.dead_letters}), 'e4|550|2', 'a dead letter');
-is(claim($one), '1:e7', 'its successor goes on');
+is(claim($one), '', 'its successor waits');
 is($one->query_safe(q{SELECT outbox.fail(1000000, 'x')}), 'f', 'what is not claimed can not fail');
 like($one->query_safe(q{SELECT outbox.renew() > now()}), qr/t/, 'the lease can be renewed');
 
@@ -80,10 +80,11 @@ like(claim($one), qr/0:e3/, 'a rolled back savepoint, too');
 $one->query_safe(q{SELECT outbox.settle(ARRAY(SELECT position FROM outbox.events))});
 my @rest = drain($one);
 is(join(' ', @rest), '0:e6 2:e8 0:e9', 'the rest in order');
-is($node->safe_psql($db, q{SELECT count(*) FROM outbox.events WHERE publish_state <> 'published'}), 1, 'only the dead letter is left');
+is($node->safe_psql($db, q{SELECT count(*) FROM outbox.events WHERE publish_state <> 'published'}), 2, 'only the dead letter and its successor are left');
 is($node->safe_psql($db, q{SELECT outbox.redrive()}), 1, 'redriven');
 is(claim($one, 10, '5 s'), '1:e4', 'it is claimed again');
 is($one->query_safe(q{SELECT outbox.settle(ARRAY(SELECT position FROM outbox.events WHERE event_type = 'e4'))}), '1', 'and settled');
+is(join(' ', drain($one)), '1:e7', 'then its successor follows');
 
 # ---- what is refused
 

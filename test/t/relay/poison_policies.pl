@@ -6,6 +6,7 @@ use strict;
 use warnings;
 
 use OutboxErrors;
+use OutboxHealth;
 use OutboxLife;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
@@ -114,9 +115,27 @@ sub watermark_passes
 		timeout => 10);
 }
 
+# ------------------------------------------------------------ the default
+
+create_health_waits($node, $db);
+events($_, 'bg') foreach qw(d1 d2);
+events('d3', 'g');
+is_state('d3', 'e1=published', 'by default, other aggregates go on');
+is_state($_, 'e1=failed e2=pending', 'by default, nothing overtakes a dead letter') foreach qw(d1 d2);
+reason('critical', 'aggregates_blocked', "a $_ waits for event " . event_id($_, 'e1')) foreach qw(d1 d2);
+$node->safe_psql($db, q{SELECT outbox.purge(older_than => '0')});
+size_limit(100_000);
+is(follow_remedy(remedy('aggregates_blocked'), qr/redrive\('/), 1, 'the remedy redrives the first named event');
+is_state('d1', 'e1=published e2=published', 'which frees its aggregate, also after a purge');
+is(stored('d1'), 'e1 e2', 'in order');
+is_state('d2', 'e1=failed e2=pending', 'and no other');
+is(follow_remedy(remedy('aggregates_blocked'), qr/discard/), 1, 'or it discards the event');
+is_state('d2', 'e1=failed e2=published', 'which frees its aggregate too');
+healthy('nothing waits');
+size_limit(2000);
+
 # ------------------------------------------------------------------ block
 
-policy('block');
 events('b1', 'gbgg');
 is_state('b1', 'e1=published e2=failed e3=pending e4=pending', 'block: the others wait');
 is_dead('b1', 'e2=blocks its aggregate', 'block: a dead letter');
@@ -171,7 +190,13 @@ policy('block');
 is(redrive("event_id => '" . event_id('s1', 'e2') . "'"), 1, 'redriven again, block');
 ok(wait_for_query($node, $db, q{SELECT count(*) = 1 FROM outbox.dead_letters WHERE aggregate_id = 's1' AND state = 'blocks its aggregate'}), 'it fails again and blocks');
 size_limit(100_000);
-is(redrive("aggregate_id => 's1'"), 2, 'redriven both, they would fit');
+my $refusal = ($node->psql($db, 'SELECT outbox.redrive()', extra_params => [ '-v', 'VERBOSITY=verbose' ]))[2];
+like($refusal, qr/ERROR:  55000: .*overtaken/, 'under block, a redrive of all refuses a skipped dead letter');
+is_dead('s1', 'e2=blocks its aggregate e4=skipped', 'and sends nothing');
+my ($others, $skipped) = remedy_statements($refusal =~ /HINT: (.*)/);
+is(follow_remedy($others), 1, "the hint's first statement redrives the other one");
+is_state('s1', 'e1=published e2=published e3=published e4=failed e5=published e6=published', 'and only that');
+is(follow_remedy($skipped), 1, 'its second one redrives the skipped one');
 is_state('s1', join(' ', map { "e$_=published" } 1 .. 6), 'skip: all published');
 is(stored('s1'), 'e1 e3 e5 e6 e2 e4', 'skip: the dead ones after those that were behind them');
 size_limit(2000);
@@ -224,6 +249,13 @@ is_dead('p2', 'e3=parked e4=parked', 'park: two are left');
 is(discard("aggregate_id => 'p2'"), 2, 'park: the rest discarded');
 events('p2', 'g');
 is_state('p2', 'e1=failed e2=failed e3=failed e4=failed e5=published', 'park: no longer');
+
+# by the remedy of health()
+events('p4', 'bgg');
+is_state('p4', 'e1=failed e2=failed e3=failed', 'park');
+reason('critical', 'aggregates_blocked', 'a p4 waits for event ' . event_id('p4', 'e1') . '$');
+follow_remedy(remedy('aggregates_blocked') =~ s/.*instead//r);
+is_state('p4', 'e1=failed e2=published e3=published', 'park: the remedy gives up the first, and frees the others');
 
 # a skipped one of an aggregate that is parked later: only it comes back
 policy('skip');

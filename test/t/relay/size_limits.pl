@@ -1,7 +1,7 @@
 # The server's max_payload holds for headers and payload together, and the
 # stream's max_msg_size is a second wall: what fits to the byte passes, what
 # doesn't is a dead letter after one attempt, by the client, without a new
-# connection; its aggregate and others go on; redriven under a higher limit it passes.
+# connection; other aggregates go on; redriven under a higher limit it passes.
 
 use strict;
 use warnings;
@@ -59,7 +59,7 @@ sub around
 	foreach my $k (@k)
 	{
 		my $aggregate = $name . sprintf('%04d', $k);
-		my $expected = $k <= 0 ? 'e1=published e2=published' : 'e1=failed e2=published';
+		my $expected = $k <= 0 ? 'e1=published e2=published' : 'e1=failed e2=pending';
 
 		ok(wait_for_query($node, $db, "SELECT string_agg(event_type || '=' || publish_state, ' ' ORDER BY position) FROM outbox.events WHERE aggregate_id = '$aggregate'",
 				expected => $expected, timeout => 10),

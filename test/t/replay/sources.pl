@@ -23,6 +23,7 @@ my $clickhouse = OutboxClickhouse->start;
 $nats->tool('create', 'OUTBOX', 'outbox.>', '--max-msg-size', 900000);
 my $node = new_cluster('main', nats => $nats, initdb => ['--encoding=UTF8'], extra => <<"CONF");
 outbox.retention = -1
+outbox.poison_policy = skip
 outbox.dead_letter_retention = 0
 outbox.archive_directory = '$directory'
 outbox.archive_url = '@{[$clickhouse->url]}'

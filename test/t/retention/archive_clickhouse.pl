@@ -27,6 +27,7 @@ my $clickhouse = OutboxClickhouse->start;
 my $proxy = OutboxProxy->start(target => $clickhouse->{port}, delay_ms => 3000);
 my $node = new_cluster('main', nats => $nats, initdb => ['--encoding=UTF8'], extra => <<"CONF");
 outbox.retention = -1
+outbox.poison_policy = skip
 outbox.dead_letter_retention = 0
 outbox.archive_url = '@{[$clickhouse->url]}'
 jit = off

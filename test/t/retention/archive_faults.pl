@@ -21,6 +21,7 @@ $nats->tool('create', 'OUTBOX', 'outbox.>', '--max-msg-size', 600000);
 # Small segments of the WAL, so that a limit for the size of files meets the archive only.
 my $node = new_cluster('main', nats => $nats, initdb => ['--wal-segsize=1'], extra => <<"CONF");
 outbox.retention = -1
+outbox.poison_policy = skip
 outbox.dead_letter_retention = 0
 outbox.archive_directory = '$directory'
 restart_after_crash = on
