@@ -81,7 +81,7 @@ tell_processes(OutboxDatabase *database)
 char *
 outbox_give_way_dismiss(OutboxDatabase *database)
 {
-	pg_atomic_fetch_add_u32(&database->leave_calls, 1);
+	outbox_shmem_call_to_leave(database);
 	outbox_shmem_wake_relays(database);
 	return tell_processes(database);
 }

@@ -101,3 +101,21 @@ outbox_give_way_is_due(Oid dboid)
 	LWLockRelease(&outbox_shared->lock);
 	return is_due;
 }
+
+/* How often this process has raised leave_calls by the next function. */
+static volatile uint32 own_leave_calls = 0;
+
+/* Tells the database's workers to go. The caller wakes them. */
+void
+outbox_shmem_call_to_leave(OutboxDatabase *database)
+{
+	pg_atomic_fetch_add_u32(&database->leave_calls, 1);
+	own_leave_calls++;
+}
+
+/* Instead of leave_calls, for a worker that stays when it sends the others away. A signal handler may call this. */
+uint32
+outbox_shmem_leave_calls_of_others(OutboxDatabase *database)
+{
+	return pg_atomic_read_u32(&database->leave_calls) - own_leave_calls;
+}

@@ -129,6 +129,8 @@ outbox_atomic_raise(pg_atomic_uint64 *number, int64 value)
 extern OutboxShared *outbox_shared;
 extern void outbox_shmem_require(void);
 extern OutboxDatabase *outbox_shmem_find(Oid dboid);
+extern void outbox_shmem_call_to_leave(OutboxDatabase *database);
+extern uint32 outbox_shmem_leave_calls_of_others(OutboxDatabase *database);
 extern void outbox_shmem_wake_launcher(void);
 extern pg_atomic_uint32 *outbox_shmem_hint(Oid dboid);
 extern OutboxWorkerKind outbox_worker_kind(const char *type);
