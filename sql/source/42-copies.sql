@@ -10,6 +10,12 @@ CREATE TABLE IF NOT EXISTS outbox.source_identity (
 INSERT INTO outbox.source_identity SELECT WHERE NOT EXISTS (SELECT FROM outbox.source_identity);
 COMMENT ON TABLE outbox.source_identity IS 'one row: the name and the default streams with which this source was read';
 
+-- REWIND: recovery empties an unlogged table, and a dump gives the row another xmin. A clean restart does neither.
+-- Running the kit again must not bring the row back.
+CREATE UNLOGGED TABLE IF NOT EXISTS outbox.source_continuity AS SELECT pg_current_xact_id() AS xid;
+COMMENT ON TABLE outbox.source_continuity IS
+'has a row with its own xmin unless this database was restored, promoted or recovered since the last receipt';
+
 CREATE OR REPLACE FUNCTION outbox.source_check_identity(request jsonb, is_holder boolean) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE

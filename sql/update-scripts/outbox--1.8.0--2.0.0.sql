@@ -2812,11 +2812,29 @@ COMMENT ON COLUMN outbox.bridge_status.events_read IS 'events that the bridge ha
 COMMENT ON COLUMN outbox.bridge_status.events_refused IS 'how many of those it has refused, so that they become dead letters';
 COMMENT ON COLUMN outbox.bridge_status.last_error IS 'why the last attempt to read failed; null if it worked';
 COMMENT ON COLUMN outbox.bridge_status.rewound_at IS
-'when the source was found to have lost a receipt, as after a failover; null after outbox.forget_bridge_alarm()';
+'when the source was found to be set back, or possibly so, as after a failover; null after outbox.forget_bridge_alarm()';
 COMMENT ON COLUMN outbox.bridge_status.trimmed_at IS
 'no longer set, because a source removes only events that it knows to be finished';
 COMMENT ON COLUMN outbox.bridge_status.saved IS
 'whether the source has all routes, pauses, discards and erasures of this sidecar, so that they outlast it';
+CREATE OR REPLACE FUNCTION outbox.bridge_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT f.reason, f.detail, NULL::text FROM outbox.bridge_status b, LATERAL (VALUES
+            ('source_unreachable', b.state = 'unreachable',
+             format('the source has not been read %s: %s', coalesce('since ' || b.last_contact_at, 'yet'),
+                    coalesce(b.last_error, 'it does not answer, or the bridge has no worker'))),
+            ('sidecar_spare', b.state = 'waiting', b.last_error),
+            ('source_rewound', b.rewound_at IS NOT NULL,
+             format('at %s, the source may have been set back, so its unfinished events were read again',
+                    b.rewound_at)),
+            ('source_late', b.lag > outbox.lag_limit(), format('reading the source is %s behind', b.lag)),
+            -- A sweep may begin only once an hour.
+            ('source_late', b.trim_lag > interval '2 h', format('trimming the source is %s behind', b.trim_lag))
+        ) f (reason, applies, detail)
+        WHERE f.applies;
+END $$;
 CALL outbox.declare_reason('source_unreachable', 'critical', found_by => 'outbox.bridge_findings',
     section => 'Source unreachable', meaning => 'the bridge cannot read its source',
     remedy => 'Check the source, its kit and the connection string in outbox.bridge_status. The bridge keeps trying. '

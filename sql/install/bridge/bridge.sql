@@ -161,7 +161,7 @@ COMMENT ON COLUMN outbox.bridge_status.events_read IS 'events that the bridge ha
 COMMENT ON COLUMN outbox.bridge_status.events_refused IS 'how many of those it has refused, so that they become dead letters';
 COMMENT ON COLUMN outbox.bridge_status.last_error IS 'why the last attempt to read failed; null if it worked';
 COMMENT ON COLUMN outbox.bridge_status.rewound_at IS
-'when the source was found to have lost a receipt, as after a failover; null after outbox.forget_bridge_alarm()';
+'when the source was found to be set back, or possibly so, as after a failover; null after outbox.forget_bridge_alarm()';
 COMMENT ON COLUMN outbox.bridge_status.trimmed_at IS
 'no longer set, because a source removes only events that it knows to be finished';
 COMMENT ON COLUMN outbox.bridge_status.saved IS
@@ -177,7 +177,8 @@ BEGIN
                     coalesce(b.last_error, 'it does not answer, or the bridge has no worker'))),
             ('sidecar_spare', b.state = 'waiting', b.last_error),
             ('source_rewound', b.rewound_at IS NOT NULL,
-             format('at %s, the source had been set back, so its unfinished events were read again', b.rewound_at)),
+             format('at %s, the source may have been set back, so its unfinished events were read again',
+                    b.rewound_at)),
             ('source_late', b.lag > outbox.lag_limit(), format('reading the source is %s behind', b.lag)),
             -- A sweep may begin only once an hour.
             ('source_late', b.trim_lag > interval '2 h', format('trimming the source is %s behind', b.trim_lag))

@@ -5,6 +5,7 @@
 use strict;
 use warnings;
 
+use OutboxBridge qw(wait_bridge wait_finished);
 use OutboxCheapRead;
 use OutboxProxy;
 use OutboxRounds;
@@ -122,5 +123,63 @@ use_up_xids($higher, next_xid($source) + 1000);
 restore_takes_over($higher, 'restored with higher transaction ids', 'ok');
 
 stream_follows_commits($nats, 'in the end');
+
+# ----------------------------------------------------------- an empty sidecar
+
+# Returns whether a sidecar that knows nothing of the source raises the alarm. The last one still has the lease.
+sub empty_sidecar_warns
+{
+	$sidecar->safe_psql('postgres', 'DROP EXTENSION outbox CASCADE; CREATE EXTENSION outbox');
+	$address->target($source->port);
+	$address->mode('forward');
+	point_bridge($sidecar, 'host=127.0.0.1 port=' . $address->port . ' dbname=shop user=sidecar');
+	wait_bridge($sidecar, 'postgres', q{state = 'active'});
+	my $warns = $sidecar->safe_psql('postgres',
+		q{SELECT count(*) FROM outbox.health() WHERE reason = 'source_rewound'});
+
+	write_round($source);
+	wait_finished($source);
+	forget_alarm($sidecar);
+	wait_bridge($sidecar, 'postgres', 'saved');
+	return $warns;
+}
+
+sub goes_on_and_gives_way_to
+{
+	my ($new) = @_;
+
+	write_round($source);
+	wait_finished($source);
+	$address->mode('cut');
+	check_no_crash($source);
+	$source->stop;
+	$source = $new;
+	return;
+}
+
+$address->mode('cut');
+$source->restart;
+is(empty_sidecar_warns(), 0, 'an empty sidecar raises no alarm after a restart of the source');
+
+my $from_files = PostgreSQL::Test::Cluster->new('from_files');
+
+$source->append_conf('postgresql.conf', 'max_wal_senders = 2');
+$source->restart;
+$source->backup('files');
+$from_files->init_from_backup($source, 'files');
+$from_files->start;
+goes_on_and_gives_way_to($from_files);
+run_kit($source);
+is(empty_sidecar_warns(), 1, 'it does after the restore of a base backup, also if the kit has run again');
+
+my $from_dump = new_source('from_dump', kit => 0, extra => $tcp);
+my $dump = "$PostgreSQL::Test::Utils::tmp_check/last.dump";
+
+system_or_bail('pg_dump', '-Fc', '--no-sync', '-f', $dump, '-d', source_conninfo($source, 'owner'));
+system_or_bail('pg_restore', '--exit-on-error', '-d', source_conninfo($from_dump, 'owner'), $dump);
+goes_on_and_gives_way_to($from_dump);
+is(empty_sidecar_warns(), 1, 'and after the restore of a dump');
+is(empty_sidecar_warns(), 0, 'the next one does not repeat an alarm that was ended');
+
 check_no_crash($_) foreach $source, $sidecar;
 done_testing();
