@@ -181,5 +181,52 @@ goes_on_and_gives_way_to($from_dump);
 is(empty_sidecar_warns(), 1, 'and after the restore of a dump');
 is(empty_sidecar_warns(), 0, 'the next one does not repeat an alarm that was ended');
 
+# ------------------------------------------------ a sidecar's earlier volume
+
+my $first_sidecar = $sidecar;
+
+sub start_from
+{
+	my ($node, $backup, $name) = @_;
+	my $copy = PostgreSQL::Test::Cluster->new($name);
+
+	$copy->init_from_backup($node, $backup);
+	$copy->start;
+	return $copy;
+}
+
+sub replace_both
+{
+	my ($backup) = @_;
+
+	write_round($source);
+	wait_finished($source);
+	$_->stop foreach $sidecar, $source;
+	$source = start_from($from_dump, $backup, "${backup}_source");
+	$address->target($source->port);
+	$sidecar = start_from($first_sidecar, 'volume', "${backup}_sidecar");
+	write_round($source);
+	wait_finished($source);
+	return;
+}
+
+$source->append_conf('postgresql.conf', 'max_wal_senders = 2');
+$source->restart;
+write_round($source);
+wait_finished($source);
+$sidecar->stop;
+$sidecar->backup_fs_cold('volume');
+$source->backup('together');
+$sidecar->start;
+write_round($source);
+wait_finished($source);
+$source->backup('later');
+
+replace_both('together');
+is_deeply([ check_order($nats, 'OUTBOX') ], [], 'ce-sequence rises if source and sidecar are restored to one moment');
+replace_both('later');
+is($sidecar->safe_psql('postgres', q{SELECT count(*) FROM outbox.health() WHERE reason = 'source_rewound'}),
+	1, 'a volume that is older than the backup of the source raises the alarm');
+
 check_no_crash($_) foreach $source, $sidecar;
 done_testing();
