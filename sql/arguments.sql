@@ -78,6 +78,7 @@ VALUES ('unset', '2', 'e', '{}', '{"k": "v", "traceparent": "", "tracestate": ""
 COMMIT;
 
 SELECT outbox.unadopt('arguments_adopted');
+SELECT outbox.uncapture('arguments_captured');
 DROP TABLE arguments_captured, arguments_adopted;
 DROP OWNED BY regress_arguments;
 DROP ROLE regress_arguments;

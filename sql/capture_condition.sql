@@ -56,9 +56,12 @@ SELECT outbox.uncapture('post'), outbox.capture('post', :hidden, columns => '{}'
 SELECT outbox.uncapture('post'),
        outbox.capture('post', insert_event => 'shown', condition => 'NEW.visible', columns => '{id}');
 
--- CASCADE drops the condition with the triggers. No remedy may advise a call without it, which would publish all rows.
+-- The condition goes with the triggers. No remedy may advise a call without it, which would publish all rows.
 SELECT outbox.capture('post', insert_event => 'shown', condition => 'NEW.visible', columns => '{id,visible}');
-ALTER TABLE post DROP visible CASCADE;
+SELECT format('DROP TRIGGER %I ON post', tgname) AS drop_trigger FROM pg_trigger
+WHERE tgrelid = 'post'::regclass AND tgqual IS NOT NULL \gset
+:drop_trigger;
+ALTER TABLE post DROP visible;
 SELECT condition IS NULL AS is_gone, state FROM outbox.captures WHERE captured = 'post'::regclass;
 SELECT problem, remedy ~ 'condition.*give one again' AS asks_for_it FROM outbox.lint()
 WHERE object = 'capture_test.post' AND remedy ~ 'arguments' ORDER BY 1;

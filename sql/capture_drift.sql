@@ -61,6 +61,7 @@ INSERT INTO typed VALUES (1, 's');
 INSERT INTO heir VALUES (2, 's');
 INSERT INTO untyped VALUES (3, 's');
 SELECT * FROM pg_temp.news();
+SELECT outbox.uncapture('typed'), outbox.uncapture('heir'), outbox.uncapture('untyped');
 DROP TABLE typed, heir, untyped;
 
 -- A column stays hidden if it has a listed name or has had one: in a rename aside, and in a swap of names.
@@ -90,6 +91,7 @@ SELECT outbox.capture(captured, except_columns => except_columns) FROM outbox.ca
 ALTER TABLE key ADD swapped text;
 INSERT INTO key (id, swapped) VALUES (5, 'secret');
 SELECT * FROM pg_temp.news();
+SELECT outbox.uncapture('key');
 DROP TABLE key;
 
 -- another primary key: the aggregate stays what it was told to be
@@ -97,19 +99,20 @@ ALTER TABLE "S-1".paper DROP CONSTRAINT doc_pkey, ADD PRIMARY KEY (number);
 UPDATE "S-1".paper SET name = 'h' WHERE number = 2;
 SELECT * FROM pg_temp.news();
 SELECT problem, severity FROM outbox.lint() WHERE object = '"S-1".paper';
--- part of the key dropped: the write goes on, the id says what it lacks
+-- part of the key dropped: if it is asked for, the write goes on, and the id says what it lacks
+SELECT outbox.set_on_drift('"S-1".paper', 'main', 'warning');
 ALTER TABLE "S-1".paper DROP tenant;
 UPDATE "S-1".paper SET name = 'i' WHERE number = 2;
 SELECT l.aggregate_id, convert_from(l.payload, 'UTF8') AS payload, l.headers FROM outbox.log l, seen WHERE l.position > seen.position ORDER BY l.position;
 SELECT count(*) FROM pg_temp.news();
 SELECT problem, severity FROM outbox.lint() WHERE object = '"S-1".paper';
--- or not, if that is wanted
+-- by default, it fails
 ALTER TABLE "S-1".paper ADD tenant int NOT NULL DEFAULT 1;
-SELECT outbox.capture('"S-1".paper', 'doc', '{tenant,number}', on_drift => 'error');
+SELECT outbox.capture('"S-1".paper', 'doc', '{tenant,number}');
 UPDATE "S-1".paper SET name = 'j' WHERE number = 2;
 ALTER TABLE "S-1".paper DROP tenant;
 SELECT pg_temp.attempt('UPDATE "S-1".paper SET name = ''k'' WHERE number = 2');
-SELECT outbox.capture('"S-1".paper', 'doc', on_drift => 'error');
+SELECT outbox.capture('"S-1".paper', 'doc');
 UPDATE "S-1".paper SET name = 'l' WHERE number = 2;
 SELECT * FROM pg_temp.news();
 
@@ -124,7 +127,7 @@ ALTER TABLE listed DROP b;
 INSERT INTO listed VALUES (3, 1);
 ALTER TABLE listed ADD b int;
 INSERT INTO listed VALUES (4, 1, NULL, 5);
-SELECT outbox.capture('listed', columns => '{id,c}', changed => '{c}');
+SELECT outbox.capture('listed', columns => '{id,c}', changed => '{c}', on_drift => 'warning');
 ALTER TABLE listed DROP c;
 INSERT INTO listed VALUES (5, 1);
 UPDATE listed SET a = 2 WHERE id = 5;
@@ -173,8 +176,10 @@ INSERT INTO young VALUES (6);
 SELECT count(*) FROM outbox.captures WHERE captured = 'young'::regclass;
 SELECT * FROM pg_temp.news();
 
--- a table that is dropped takes its capture with it
+-- a table can be dropped with its guard, but not with its capture
 SELECT outbox.capture('young'), outbox.guard('young');
+DROP TABLE young;
+SELECT outbox.uncapture('young');
 DROP TABLE young;
 SELECT count(*) FROM outbox.captures WHERE aggregate_type = 'young';
 SELECT count(*) FROM outbox.lint() WHERE object ~ 'young';

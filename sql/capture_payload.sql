@@ -96,7 +96,8 @@ SELECT pg_temp.attempt('INSERT INTO long VALUES (repeat(''x'', 513))');
 -- old and new values, headers, subject, version, schema
 CREATE TABLE account (id int PRIMARY KEY, tenant text, version int, route text, secret text, amount int);
 SELECT outbox.capture('account', old_values => true, except_columns => '{secret}', header_columns => '{"tenant": "tenant", "x-amount": "amount"}',
-    subject_column => 'route', version_column => 'version', dataschema => 'https://example.com/account/1');
+    subject_column => 'route', version_column => 'version', dataschema => 'https://example.com/account/1',
+    on_drift => 'warning');
 INSERT INTO account VALUES (1, 'acme', 1, 'accounts.acme', 'hidden', 5);
 UPDATE account SET version = 2, amount = 6, tenant = NULL, route = NULL;
 UPDATE account SET secret = 'new';  -- nothing that the event tells
@@ -106,8 +107,7 @@ SELECT event_type, payload, headers, subject, aggregate_version, dataschema FROM
 INSERT INTO account (id, route, tenant) VALUES (3, 'a b', E'a\nb');
 SELECT subject, headers FROM outbox.events WHERE aggregate_type = 'account' AND aggregate_id = '3';
 SELECT header_columns, subject_column, version_column, dataschema, old_values, except_columns FROM outbox.captures WHERE captured = 'account'::regclass;
-SELECT outbox.capture('account', header_columns => '{"tenant": "tenant"}', subject_column => 'route',
-                      on_drift => 'error');
+SELECT outbox.capture('account', header_columns => '{"tenant": "tenant"}', subject_column => 'route');
 SELECT pg_temp.attempt($$INSERT INTO account (id, route) VALUES (2, 'a b')$$),
        pg_temp.attempt($$INSERT INTO account (id, tenant) VALUES (2, E'a\nb')$$);
 

@@ -70,7 +70,7 @@ SELECT outbox.capture('sale', projection => 'fails');
 SELECT pg_temp.attempt('DELETE FROM sale');
 
 -- replaced, dropped, made again, all in one session
-SELECT outbox.capture('sale', projection => 'plain');
+SELECT outbox.capture('sale', projection => 'plain', on_drift => 'warning');
 CREATE OR REPLACE FUNCTION plain(operation text, old sale, new sale) RETURNS jsonb LANGUAGE sql AS $$SELECT '"second"'::jsonb$$;
 INSERT INTO sale VALUES (2);
 DROP FUNCTION plain;

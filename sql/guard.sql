@@ -51,6 +51,7 @@ SELECT outbox.enqueue('quiet', '1', 'e', '{}') IS NOT NULL AS ok;
 ROLLBACK TO s;
 COMMIT;
 DROP FUNCTION no_event;
+SELECT outbox.uncapture('quiet');
 DROP TABLE quiet;
 
 -- savepoints: what is rolled back counts on neither side

@@ -60,14 +60,13 @@ BEGIN
            columns, CASE WHEN truncate_event IS NULL THEN 'error' ELSE 'event' END AS on_truncate, state, id
     FROM outbox.source_capture;
 
-    -- A capture can have several rows, because writers would wait for each other over a unique key.
+    -- Nothing adds rows to it. Those that a database has stay until a backfill has sent the missed changes.
     CREATE TABLE outbox.source_gap (
         id       uuid     PRIMARY KEY DEFAULT gen_random_uuid(),
         captured regclass NOT NULL,
         name     text     NOT NULL
     );
 
-    -- After ALTER TABLE OWNER, it is the former owner's function that records a gap.
     CREATE VIEW outbox.source_own_gap WITH (security_barrier) AS
     SELECT g.captured, g.name
     FROM outbox.source_gap g

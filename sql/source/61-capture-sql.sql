@@ -49,25 +49,15 @@ CREATE OR REPLACE FUNCTION outbox.source_payload_sql(
 RETURNS text LANGUAGE plpgsql STABLE AS $$
 DECLARE
     value text := CASE WHEN catches THEN 'outbox.source_value_json(%s.%I) AS %2$I' ELSE '%s.%I' END;
-    listed text;
-    present text[] := '{}';
 BEGIN
     IF definition->>'columns' IS NULL THEN
         RETURN format('%s(%s.*)', CASE WHEN catches THEN 'outbox.source_row_json' ELSE 'row_to_json' END, item);
     END IF;
-    FOR listed IN SELECT jsonb_array_elements_text(definition->'payload_columns') LOOP
-        -- Above READ COMMITTED, pg_attribute would show the columns as they were when the transaction began.
-        BEGIN
-            PERFORM has_column_privilege(target, listed, 'SELECT');
-            present := present || format(value, item, listed);
-        EXCEPTION WHEN undefined_column THEN
-            CONTINUE;
-        END;
-    END LOOP;
-    RETURN format('(SELECT row_to_json(outbox_row.*) FROM (SELECT %s) outbox_row)', array_to_string(present, ', '));
+    RETURN format('(SELECT row_to_json(outbox_row.*) FROM (SELECT %s) outbox_row)', (
+        SELECT string_agg(format(value, item, c.name), ', ' ORDER BY c.place)
+        FROM jsonb_array_elements_text(definition->'payload_columns') WITH ORDINALITY c (name, place)));
 END $$;
-COMMENT ON FUNCTION outbox.source_payload_sql IS
-'the expression for the payload of a row, without the listed columns that the table no longer has';
+COMMENT ON FUNCTION outbox.source_payload_sql IS 'the expression for the payload of a row';
 
 -- The operators are those of the indexes, because that of a type such as citext is not in pg_catalog.
 -- A column without an index is left out. It is part of the aggregate id, which the caller compares as text.

@@ -57,30 +57,30 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.source_capture_truncate IS 'refuses a TRUNCATE, or enqueues its event';
 
--- The record outlasts its cause, such as a column that gets its name back.
+-- The generated functions pass only a text as the cause, so that text chooses the hint.
 CREATE OR REPLACE FUNCTION outbox.source_capture_miss(definition jsonb, target regclass, cause text)
 RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    setting text := format('outbox_source.warned_%s', definition->>'id');
-    occasion text := concat_ws(' ', target::oid, statement_timestamp());
 BEGIN
-    IF current_setting(setting, true) IS DISTINCT FROM occasion THEN
-        PERFORM set_config(setting, occasion, true);
-        RAISE WARNING object_not_in_prerequisite_state USING
-            MESSAGE = format('capture "%s" of table %s has missed a change', definition->>'name', target),
-            DETAIL = format('The cause is: %s.', cause),
-            HINT = 'Call outbox.capture() again with the arguments in outbox.captures. Then empty the consumer''s '
-                   'copy, and call outbox.backfill(), which does not report deleted rows. See docs/managed.md.';
+    IF current_setting('transaction_isolation') NOT LIKE 'read %' AND NOT EXISTS (
+        SELECT FROM pg_trigger t JOIN pg_proc p ON p.oid = t.tgfoid
+        WHERE t.tgrelid = target AND t.tgname ~ '^outbox_capture_' AND pg_get_userbyid(p.proowner) = current_user)
+    THEN
+        RAISE serialization_failure USING
+            MESSAGE = format('table %s was captured after this transaction began', target),
+            HINT = 'Retry the transaction.';
     END IF;
-    INSERT INTO outbox.source_own_gap
-    SELECT target, definition->>'name'
-    WHERE NOT EXISTS (SELECT FROM outbox.source_own_gap g WHERE g.captured = target AND g.name = definition->>'name');
-EXCEPTION WHEN with_check_option_violation THEN
-    -- The transaction's snapshot shows neither the table's present owner nor the trigger.
-    RAISE serialization_failure USING MESSAGE = format('table %s was captured after this transaction began', target),
-        HINT = 'Retry the transaction.';
+    RAISE object_not_in_prerequisite_state USING
+        MESSAGE = format('capture "%s" of table %s cannot make its event', definition->>'name', target),
+        DETAIL = format('The cause is: %s.', cause),
+        HINT = CASE
+            WHEN cause = 'the table forces row-level security'
+                THEN format('Run ALTER TABLE %s NO FORCE ROW LEVEL SECURITY; or call outbox.uncapture().', target)
+            WHEN cause LIKE '%deferrable key'
+                THEN 'Run the transaction at READ COMMITTED.'
+            ELSE 'As the table''s owner, call outbox.capture() again, with the arguments in outbox.captures and the '
+                 'present names of the columns.' END;
 END $$;
-COMMENT ON FUNCTION outbox.source_capture_miss IS 'warns of a change without an event, and records that for health()';
+COMMENT ON FUNCTION outbox.source_capture_miss IS 'fails a write that cannot make its event';
 
 CREATE OR REPLACE FUNCTION outbox.source_capture_read(
     definition jsonb, target regclass, changed anyelement, OUT id text, OUT payload json)
@@ -90,10 +90,9 @@ BEGIN
                    outbox.source_id_sql(definition, 't'), outbox.source_payload_sql(definition, target, 't'))
     INTO id, payload USING changed;
 EXCEPTION WHEN undefined_column THEN
-    PERFORM outbox.source_capture_miss(definition, target, 'a column of the key was renamed or dropped');
+    PERFORM outbox.source_capture_miss(definition, target, 'a key column or a listed one was renamed or dropped');
 END $$;
-COMMENT ON FUNCTION outbox.source_capture_read IS
-'reads a row that the trigger function could not read; returns nulls if it can make no event';
+COMMENT ON FUNCTION outbox.source_capture_read IS 'reads a row that the trigger function could not read';
 
 -- Above READ COMMITTED, the snapshot can show a row that somebody has deleted since. FOR SHARE refuses that one.
 CREATE OR REPLACE FUNCTION outbox.source_capture_find(
@@ -126,7 +125,6 @@ BEGIN
         END IF;
     EXCEPTION WHEN syntax_error_or_access_rule_violation OR invalid_schema_name OR data_exception THEN
         PERFORM outbox.source_capture_miss(definition, target, SQLERRM);
-        RETURN;
     END;
 
     IF sent IS NOT NULL AND present IS NULL THEN

@@ -28,7 +28,6 @@ SELECT format($body$
         IF NOT FOUND OR row_security_active(target) THEN
             PERFORM outbox.source_capture_miss(definition, target,
                 CASE WHEN FOUND THEN 'the table forces row-level security' ELSE 'the table has another owner' END);
-            RETURN NULL;
         ELSIF TG_OP = 'TRUNCATE' THEN
             PERFORM outbox.source_capture_truncate(definition, TG_TABLE_SCHEMA, TG_TABLE_NAME);
             RETURN NULL;

@@ -68,7 +68,7 @@ CREATE OR REPLACE FUNCTION outbox.capture(
     old_values boolean DEFAULT false, unchanged_updates boolean DEFAULT false,
     subject_column text DEFAULT NULL, header_columns jsonb DEFAULT NULL, version_column text DEFAULT NULL,
     dataschema text DEFAULT NULL, on_key_change text DEFAULT 'split', on_truncate text DEFAULT NULL,
-    truncate_event text DEFAULT NULL, replicated boolean DEFAULT false, on_drift text DEFAULT 'warning',
+    truncate_event text DEFAULT NULL, replicated boolean DEFAULT false, on_drift text DEFAULT 'error',
     name text DEFAULT 'main')
 RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -91,15 +91,21 @@ BEGIN
         ('on_key_change', on_key_change IS DISTINCT FROM 'split'),
         ('truncate_event', truncate_event IS NOT NULL),
         ('replicated', replicated),
-        ('on_drift', on_drift IS DISTINCT FROM 'warning')) a (argument, is_given)
+        ('on_drift', on_drift IS DISTINCT FROM 'error')) a (argument, is_given)
     WHERE a.is_given;
-    IF refused IS NOT NULL THEN
+    IF on_drift = 'warning' THEN
+        RAISE feature_not_supported USING MESSAGE = 'the kit''s capture does not support on_drift => ''warning''',
+            DETAIL = 'A write fails if it cannot make its event.', HINT = 'Leave out on_drift.';
+    ELSIF refused IS NOT NULL THEN
         RAISE feature_not_supported USING MESSAGE = 'the kit''s capture does not support ' || refused,
             DETAIL = 'It publishes every change of a table, for a consumer that keeps a copy.',
             HINT = 'For business events, call outbox.enqueue(). To keep a secret out, list the others in "columns".';
     END IF;
     PERFORM outbox.source_check_owner(target, name);
     PERFORM outbox.source_check_table(target);
+    IF aggregate_type IS NULL THEN
+        PERFORM outbox.check_default_type(target);
+    END IF;
 
     former := outbox.source_capture_remove(target, name);
     aggregate_id := coalesce(aggregate_id, outbox.rule_primary_key(target));
@@ -108,6 +114,7 @@ BEGIN
                                                insert_event, update_event, delete_event, on_truncate);
     PERFORM outbox.source_capture_create(definition, target, k.row_key, k.copy_key)
     FROM outbox.source_capture_keys(target, aggregate_id) k;
+    PERFORM outbox.protect_table(target);
     PERFORM outbox.shared_type_notice(target, definition ->> 'aggregate_type');
 
     SELECT string_agg(quote_ident(a.attname), ', ' ORDER BY a.attname) INTO exposed FROM pg_attribute a
@@ -123,6 +130,7 @@ COMMENT ON FUNCTION outbox.capture IS
 'turns every INSERT, UPDATE and DELETE of a table into events, for a consumer that keeps a copy. See docs/managed.md.
 
 - `aggregate_type` and `aggregate_id` default to the table''s name and the columns of its primary key.
+  The default type is refused if another table has it.
 - `insert_event`, `update_event` and `delete_event` are the event types. Give all three or none. They default to
   `<aggregate_type>.created`, `.updated` and `.deleted`.
 - `columns` limits the payload to the columns with these names.
@@ -135,12 +143,16 @@ COMMENT ON FUNCTION outbox.capture IS
 
 CREATE OR REPLACE FUNCTION outbox.uncapture(target regclass, name text DEFAULT 'main') RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    removed outbox.source_capture;
 BEGIN
     PERFORM outbox.source_check_owner(target, name);
     IF NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = target AND c.relkind IN ('r', 'p')) THEN
         RETURN false;
     END IF;
-    RETURN (outbox.source_capture_remove(target, name)).name IS NOT NULL;
+    removed := outbox.source_capture_remove(target, name);
+    PERFORM outbox.protect_table(target);
+    RETURN removed.name IS NOT NULL;
 END $$;
 COMMENT ON FUNCTION outbox.uncapture IS
 'ends a capture, and drops its triggers and their function. Returns false if there was none';

@@ -68,9 +68,8 @@ BEGIN
     SELECT string_agg(quote_ident(listed), ', ') INTO missing FROM unnest(capture.columns) listed
     WHERE NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = target AND a.attname = listed);
     IF missing IS NOT NULL THEN
-        RAISE WARNING undefined_column USING
+        RAISE undefined_column USING
             MESSAGE = format('capture "%s" lists columns that table %s no longer has: %s', name, target, missing),
-            DETAIL = 'The events of this backfill lack them.',
             HINT = 'Call outbox.capture() again, with the arguments in outbox.captures and the present names of the '
                    'columns. Then repeat the backfill.';
     END IF;

@@ -319,6 +319,42 @@ SELECT 'public', 'EXECUTE', unnest('{adoption_check, adoption_complaint, adoptio
 
 CALL outbox.fix_settings('outbox.adoption_marking');
 CALL outbox.fix_settings('outbox.adoption_body');
+CREATE OR REPLACE FUNCTION outbox.adoption_install("table" regclass, call text, condition text, mark text, note text)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    function_name text;
+    taken integer := 0;
+    propagation text := nullif(current_setting('citus.enable_ddl_propagation', true), '');
+    -- The trigger gets the fixed settings of this function, so its events don't depend on the writer.
+    settings text := (SELECT string_agg(format('SET %s FROM CURRENT', split_part(c, '=', 1)), ' ')
+                      FROM pg_proc p, unnest(p.proconfig) c WHERE p.oid = 'outbox.adoption_install'::regproc);
+BEGIN
+    PERFORM outbox.lock_table("table", 'EXCLUSIVE');
+    PERFORM set_config('lc_monetary', outbox.money_locale(), true);
+    -- A table that was swapped, copied or dropped may have left its function behind.
+    LOOP
+        SELECT format('%I.%I', n.nspname, concat('outbox_adopted_', nullif(taken, 0) || '_', c.relname)::name)
+        INTO function_name FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = "table";
+        EXIT WHEN to_regprocedure(function_name || '()') IS NULL;
+        taken := taken + 1;
+    END LOOP;
+    -- Citus would copy the function to its workers, and then refuse to let it depend on the extension.
+    PERFORM set_config('citus.enable_ddl_propagation', 'off', true) WHERE propagation IS NOT NULL;
+    EXECUTE format('CREATE FUNCTION %s() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER %s AS %L',
+                   function_name, settings, outbox.adoption_body("table", call, condition, mark));
+    EXECUTE format('REVOKE ALL ON FUNCTION %s() FROM PUBLIC', function_name);
+    -- Without the extension no row could be written: DROP EXTENSION is refused, or with CASCADE ends the adoption.
+    -- The kit has this function too.
+    IF EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'outbox') THEN
+        EXECUTE format('ALTER FUNCTION %s() DEPENDS ON EXTENSION outbox', function_name);
+    END IF;
+    PERFORM set_config('citus.enable_ddl_propagation', propagation, true) WHERE propagation IS NOT NULL;
+    EXECUTE format('CREATE TRIGGER outbox_adopted AFTER INSERT ON %s FOR EACH ROW EXECUTE FUNCTION %s()',
+                   "table", function_name);
+    EXECUTE format('COMMENT ON TRIGGER outbox_adopted ON %s IS %L', "table", note);
+    PERFORM outbox.protect_table("table");
+END $$;
 CALL outbox.fix_settings('outbox.adoption_install');
 INSERT INTO outbox.privileges
 SELECT 'producer', 'EXECUTE', unnest('{adoption_marking, adoption_columns, adoption_install}'::name[]);
@@ -465,6 +501,35 @@ BEGIN
     RETURN taken;
 END $$;
 CALL outbox.fix_settings('outbox.adopt');
+CREATE OR REPLACE FUNCTION outbox.unadopt("table" regclass)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own_function oid;
+    unused regprocedure;
+BEGIN
+    SELECT a.function INTO own_function FROM outbox.adoptions a WHERE a."table" = "table";
+    IF NOT FOUND THEN
+        RAISE undefined_object USING MESSAGE = format('table %s is not adopted', "table"), HINT = 'SELECT * FROM outbox.adoptions lists the adopted tables.';
+    END IF;
+    -- Citus refuses to drop the function after it has dropped the shards' triggers in parallel.
+    PERFORM set_config('citus.multi_shard_modify_mode', 'sequential', true)
+    FROM outbox.citus_tables() t WHERE t.relid = "table" AND NOT t.is_local;
+    PERFORM outbox.lock_table("table", 'ACCESS EXCLUSIVE');
+    EXECUTE format('DROP TRIGGER outbox_adopted ON %s', "table");
+    PERFORM outbox.protect_table("table");
+    -- A copy of the trigger on another table still needs the function. A dropped table of this name may have left
+    -- its own, and outbox.health() would take that for a lost adoption.
+    FOR unused IN
+        SELECT p.oid FROM pg_proc p
+        WHERE p.proname LIKE E'outbox\\_adopted\\_%' AND NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgfoid = p.oid)
+          AND (p.oid = own_function OR pg_has_role(p.proowner, 'USAGE')
+               AND has_schema_privilege(p.pronamespace, 'USAGE')
+               AND strpos(p.prosrc, format('IF outbox_table <> %L THEN', "table")) > 0)
+    LOOP
+        EXECUTE format('DROP FUNCTION %s', unused);
+    END LOOP;
+END $$;
 CALL outbox.fix_settings('outbox.unadopt');
 COMMENT ON COLUMN outbox.adoptions.table IS 'the adopted table';
 COMMENT ON COLUMN outbox.adoptions.preset IS 'the preset that it was adopted with';
@@ -1695,7 +1760,36 @@ ALTER EVENT TRIGGER outbox_follow_ddl  -- The update runs this again.
 
 -- ---- sql/install/capture/shared_types.sql
 
+CREATE FUNCTION outbox.check_default_type(target regclass)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    class  pg_class := (SELECT c FROM pg_class c WHERE c.oid = target);
+    member bytea := convert_to(btrim(jsonb_build_object('aggregate_type', class.relname)::text, '{}'),
+                               getdatabaseencoding());
+    other  regclass;
+BEGIN
+    IF EXISTS (SELECT FROM pg_trigger t
+               WHERE t.tgrelid = target AND t.tgname ~ '^outbox_capture_' AND position(member IN t.tgargs) > 0) THEN
+        RETURN;
+    END IF;
+    -- The migrations of tenants may run in parallel.
+    PERFORM pg_advisory_xact_lock(hashtextextended('outbox.capture ' || class.relname, 0));
+    SELECT min(t.tgrelid) INTO other FROM pg_trigger t
+    WHERE t.tgrelid <> target AND t.tgname ~ '^outbox_capture_' AND position(member IN t.tgargs) > 0;
+    IF other IS NOT NULL THEN
+        RAISE duplicate_object USING
+            MESSAGE = format('table %s already has the aggregate type "%s"', other, class.relname),
+            DETAIL = 'Events do not name their table, so rows with the same aggregate id would be one aggregate.',
+            HINT = format('Give this table its own type, such as aggregate_type => %L. '
+                          'If both tables hold the same aggregates, give aggregate_type => %L.',
+                          (SELECT n.nspname FROM pg_namespace n WHERE n.oid = class.relnamespace)
+                              || '_' || class.relname, class.relname);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_default_type(regclass) IS
+'fails if a table is about to get its name as its aggregate type, and another table is captured with that type';
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'shared_type_notice', NULL, '1.6.0');
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'check_default_type', NULL, '2.0.0');
 
 -- ---- sql/install/capture/capture.sql
 
@@ -1707,7 +1801,7 @@ CREATE OR REPLACE FUNCTION outbox.capture(
     old_values boolean DEFAULT false, unchanged_updates boolean DEFAULT false,
     subject_column text DEFAULT NULL, header_columns jsonb DEFAULT NULL, version_column text DEFAULT NULL, dataschema text DEFAULT NULL,
     on_key_change text DEFAULT 'split', on_truncate text DEFAULT NULL, truncate_event text DEFAULT NULL,
-    replicated boolean DEFAULT false, on_drift text DEFAULT 'warning', name text DEFAULT 'main')
+    replicated boolean DEFAULT false, on_drift text DEFAULT 'error', name text DEFAULT 'main')
 RETURNS void LANGUAGE plpgsql VOLATILE PARALLEL UNSAFE AS $$
 DECLARE
     type        pg_catalog.text := coalesce(aggregate_type, (SELECT c.relname FROM pg_catalog.pg_class c WHERE c.oid OPERATOR(pg_catalog.=) target));
@@ -1726,6 +1820,9 @@ BEGIN
         pg_catalog.array_cat(ARRAY[subject_column, version_column],
                              ARRAY(SELECT v FROM pg_catalog.jsonb_each_text(CASE WHEN pg_catalog.jsonb_typeof(header_columns) OPERATOR(pg_catalog.=) 'object'
                                                                                 THEN header_columns ELSE '{}' END) h (k, v)))));
+    IF aggregate_type IS NULL THEN
+        PERFORM outbox.check_default_type(target);
+    END IF;
     IF projection IS NOT NULL THEN
         -- The name of a table such as "line" means a built-in type, unless it has its schema.
         SELECT c.reltype INTO row_type FROM pg_catalog.pg_class c WHERE c.oid OPERATOR(pg_catalog.=) target;
@@ -1780,6 +1877,31 @@ BEGIN
     PERFORM outbox.capture_check_condition(
         target, pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), 'update'), settings);
 END $$;
+COMMENT ON FUNCTION outbox.capture IS
+'turns changes of a table''s rows into events, by triggers. See docs/capture.md.
+
+- `aggregate_type` and `aggregate_id` default to the table''s name and the columns of its primary key.
+  The default type is refused if another table has it.
+- `insert_event`, `update_event` and `delete_event` are the event types. If any is given, only those operations are captured.
+- `condition` is a trigger''s WHEN clause. psql may show it inside a wrapper, and outbox.captures shows it as it was written.
+- `changed` ignores updates that leave these columns unchanged.
+- `columns` limits the payload to these columns. `except_columns` takes all others, including those that are added later.
+  A column stays out if `except_columns` lists its name, or a former name of it in this table.
+- `projection` names a function of the operation, the old row and the new row that computes the events. It returns `jsonb`, `SETOF jsonb`, or rows with a column `payload`.
+  Optional columns are `event_type`, `aggregate_type`, `aggregate_id`, `subject`, `dataschema`, `headers` and `aggregate_version`.
+  A NULL payload creates no event, and any other NULL keeps the capture''s value.
+- `old_values` makes the payload `{"old": {...}, "new": {...}}`.
+- `unchanged_updates` creates an event even if an update leaves the payload unchanged. A condition on columns that the event does not carry needs this or `changed`.
+- `subject_column` and `version_column` name the columns that hold the event''s subject and aggregate_version.
+- `header_columns` is an object that maps header names to columns.
+- `dataschema` is the URI of the payload''s schema.
+- `on_key_change` decides what an update of the aggregate id creates: a delete event and an insert event (`split`), or one update event (`update`).
+- `on_truncate` is `error` to refuse TRUNCATE, or `event` to create one event of the type `truncate_event`, by default `<aggregate_type>.truncated`.
+  The default is `error`, unless `truncate_event` is given or another capture of the table has such an event.
+- `replicated` also captures rows that arrive by logical replication.
+- `on_drift` decides whether writes raise an `error` or only a `warning` after a named column or the projection was dropped,
+  and if the value of a column is not a valid subject or header.
+- `name` identifies the capture, and a second call with the same name replaces it. Captures with different names fire in the order of their creation';
 CALL outbox.fix_settings('outbox.capture');
 CALL outbox.fix_settings('outbox.trigger_definition');
 COMMENT ON COLUMN outbox.captures.captured IS 'the captured table';
@@ -1894,7 +2016,7 @@ RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_te
 DECLARE
     again CONSTANT text := 'Call outbox.%1$s() again, keeping the arguments that outbox.%1$ss shows.';
     -- Only the row triggers have the condition, so outbox.captures cannot show it once they are gone.
-    lost_condition CONSTANT text := ' A DROP with CASCADE also removes the condition from outbox.captures.'
+    lost_condition CONSTANT text := ' Dropping them also removes the condition from outbox.captures.'
                                     ' If the capture had one, give one again, or every change is published.';
     refill CONSTANT text := ' Then send the rows with CALL outbox.backfill(%L, %L); it does not recover deletes.';
 BEGIN
@@ -2053,6 +2175,86 @@ CALL outbox.fix_settings('outbox.capture_code');
 CALL outbox.declare_reason('capture_outdated', 'warning', found_by => 'outbox.taken_name_findings',
     section => 'Captured column or table replaced',
     meaning => 'another column or table has taken a name that a capture read', remedy => 'See outbox.lint().');
+
+-- ---- sql/install/capture/drops.sql
+
+CREATE FUNCTION outbox.refuse_drop()
+RETURNS event_trigger LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    triggers oid[];
+    dropped  record;
+    ended    outbox.rules;
+BEGIN
+    -- pg_restore --clean and outbox.uncapture() send DROP TRIGGER. The other commands tear a database down.
+    IF TG_TAG IN ('DROP TRIGGER', 'DROP SCHEMA', 'DROP OWNED', 'DROP EXTENSION')
+       OR current_setting('outbox.allow_reset', true) = 'on' THEN
+        RETURN;
+    END IF;
+    triggers := ARRAY(SELECT d.objid FROM pg_event_trigger_dropped_objects() d WHERE d.object_type = 'trigger');
+    FOR dropped IN
+        SELECT d.objid, format('%I.%I', d.address_names[1], d.address_names[2]) AS table_name
+        FROM pg_event_trigger_dropped_objects() d
+        WHERE d.object_type = 'trigger' AND NOT d.is_temporary AND d.address_names[3] ~ '^outbox_(capture_|adopted$)'
+    LOOP
+        IF NOT EXISTS (SELECT FROM pg_trigger t WHERE t.oid = dropped.objid) THEN
+            RAISE serialization_failure USING
+                MESSAGE = format('table %s was captured or adopted concurrently', dropped.table_name),
+                HINT = 'Retry the transaction.';
+        END IF;
+
+        SELECT r.* INTO ended FROM outbox.rule_triggers t JOIN outbox.rules r USING (kind, id, target)
+        WHERE t.oid = dropped.objid AND t.for_each_row;
+        IF FOUND AND NOT EXISTS (SELECT FROM outbox.rules r
+                                 WHERE r.kind = ended.kind AND r.id = ended.id AND r.target <> ended.target
+                                   AND r.carrier <> ALL (triggers)) THEN
+            RAISE dependent_objects_still_exist USING
+                MESSAGE = format('cannot drop what capture "%s" of table %s needs', ended.name, dropped.table_name),
+                DETAIL = 'The capture would end, and later rows would commit without events.',
+                HINT = format('Before this command, run SELECT outbox.uncapture(%L, %L); To keep getting events, '
+                              'call outbox.capture() after it, in the same transaction.',
+                              dropped.table_name, ended.name);
+        END IF;
+
+        IF TG_TAG = 'DROP TABLE' AND EXISTS (
+            SELECT FROM pg_trigger own JOIN outbox.adoptions a ON a."table" = own.tgrelid AND a.function = own.tgfoid
+            WHERE own.oid = dropped.objid
+              AND NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgfoid = own.tgfoid AND t.oid <> ALL (triggers)))
+        THEN
+            RAISE dependent_objects_still_exist USING
+                MESSAGE = format('cannot drop table %s because it is adopted', dropped.table_name),
+                DETAIL = 'The rows of a table that takes its place would not be forwarded.',
+                HINT = format('Before this command, run SELECT outbox.unadopt(%L); To keep getting events, '
+                              'call outbox.adopt() after it, in the same transaction.', dropped.table_name);
+        END IF;
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.refuse_drop() IS
+'event trigger: refuses a command that would end a capture or an adoption as a side effect';
+CREATE EVENT TRIGGER outbox_refuse_drop ON sql_drop EXECUTE FUNCTION outbox.refuse_drop();
+ALTER EVENT TRIGGER outbox_refuse_drop ENABLE ALWAYS;
+COMMENT ON EVENT TRIGGER outbox_refuse_drop IS 'refuses to drop a captured or adopted table';
+CREATE FUNCTION outbox.protect_table(target regclass) RETURNS void LANGUAGE sql AS '';
+COMMENT ON FUNCTION outbox.protect_table(regclass) IS 'does nothing, because an event trigger protects all tables';
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'protect_table', NULL, '2.0.0');
+
+-- ---- sql/install/capture/drift.sql
+
+CREATE FUNCTION outbox.set_on_drift(target regclass, name text, on_drift text)
+RETURNS void LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM outbox.capture_check('{}', NULL, NULL, on_drift, NULL);
+    PERFORM outbox.lock_table(target, 'SHARE ROW EXCLUSIVE');
+    PERFORM outbox.rule_carry(target);
+    PERFORM outbox.rule_write(r.carrier, r.id, r.definition || jsonb_build_object('fail_on_drift', on_drift = 'error'))
+    FROM outbox.rules r
+    WHERE r.kind = 'capture' AND r.target = $1 AND r.name = $2 AND r.carrier IS NOT NULL;
+    IF NOT FOUND THEN
+        RAISE undefined_object USING MESSAGE = format('table %s has no working capture "%s"', target, name),
+            HINT = 'outbox.captures lists the captures and their states.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.set_on_drift(regclass, text, text) IS
+'changes on_drift of a capture, and keeps its other arguments; the update names it in its hints';
 
 -- ---- sql/update/conditions.sql
 
@@ -3632,6 +3834,54 @@ WITH ours AS (
 )
 UPDATE pg_catalog.pg_init_privs i SET initprivs = k.items FROM kept k
 WHERE (i.classoid, i.objoid, i.objsubid) = (k.classoid, k.objoid, k.objsubid) AND k.items NOT IN ('{}', k.usual) AND i.initprivs <> k.items;
+
+-- ---- sql/update/2.0.0/drift.sql
+
+-- Captures get on_drift => 'error'. A definition does not record whether its 'warning' was given or was the default.
+-- One that lacks a column or its projection already is left alone, because all its writes would fail.
+-- A writer may be waiting for this update, so waiting for its table could be a deadlock.
+DO $$
+DECLARE
+    c record;
+    call pg_catalog.text;
+BEGIN
+    FOR c IN
+        SELECT r.target, r.name,
+               EXISTS (SELECT FROM pg_catalog.unnest(s.key_columns || s.changed_columns || s.header_columns
+                                                     || s.subject_column || s.version_column) n (name)
+                       WHERE n.name IS NOT NULL AND NOT EXISTS (
+                           SELECT FROM pg_catalog.pg_attribute a
+                           WHERE a.attrelid = r.target AND a.attname = n.name
+                             AND (n.name IS DISTINCT FROM s.version_column
+                                  OR a.atttypid = ANY ('{int2, int4, int8}'::pg_catalog.regtype[]))))
+               OR s.projection IS NOT NULL AND NOT EXISTS (
+                   SELECT FROM outbox.capture_code(r.target, r.id, r.definition) code WHERE code.use = 'projection')
+               AS has_drifted
+        FROM outbox.rules r, pg_catalog.jsonb_populate_record(NULL::outbox.capture_settings, r.definition) s
+        WHERE r.kind = 'capture' AND s.fail_on_drift IS NOT TRUE
+        ORDER BY r.target, r.id
+    LOOP
+        IF c.has_drifted THEN
+            RAISE WARNING 'capture "%" of table % keeps on_drift => ''warning''', c.name, c.target USING
+                DETAIL = 'It has lost a column or its projection, so its events are damaged.',
+                HINT = 'Call outbox.capture() again, as outbox.lint() says, and leave out on_drift.';
+            CONTINUE;
+        END IF;
+        call := pg_catalog.format('SELECT outbox.set_on_drift(%L, %L', c.target, c.name);
+        BEGIN
+            EXECUTE pg_catalog.format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE NOWAIT', c.target);
+            PERFORM outbox.set_on_drift(c.target, c.name, 'error');
+            RAISE WARNING 'capture "%" of table % now has on_drift => ''error''', c.name, c.target USING
+                DETAIL = 'A write fails if its event would lack its key, subject, version, a header or the projection.',
+                HINT = pg_catalog.format('To get such events with a warning instead, run %s, ''warning'');', call);
+        EXCEPTION WHEN lock_not_available OR deadlock_detected OR object_in_use OR undefined_object
+                       OR wrong_object_type THEN
+            RAISE WARNING 'capture "%" of table % keeps on_drift => ''warning''', c.name, c.target USING
+                DETAIL = pg_catalog.format('The cause is: %s.', SQLERRM),
+                HINT = pg_catalog.format('After the update, run %s, ''error'');', call);
+        END;
+    END LOOP;
+END $$;
 
 -- ---- sql/update/usual_timeouts.sql
 

@@ -18,7 +18,7 @@ use PostgreSQL::Test::RecursiveCopy;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-our @EXPORT = qw(check_tool check_without outcome_of statement_for);
+our @EXPORT = qw(check_tool check_without deployed outcome_of statement_for);
 
 my $page = 'docs/schema-migrations.md';
 my ($node, $databases);
@@ -103,6 +103,26 @@ sub outcome_of
 	my ($tool, $edition) = @_;
 
 	return _deploy(_new_folder($tool, $edition), $edition);
+}
+
+# Deploys a tool's application. Returns a function for SQL as a superuser, and one that runs a command in the
+# application's folder and returns its output if it fails.
+sub deployed
+{
+	my ($tool, $edition) = @_;
+	my $dir = _new_folder($tool, $edition);
+	my $outcome = _deploy($dir, $edition);
+	my $db = "shop$databases";
+	my @settings = ('PGHOST=127.0.0.1', 'PGPORT=' . $node->port, "PGDATABASE=$db", "HOME=$dir", 'APP_VERSION=2',
+		'PGUSER=' . ($edition eq 'kit' ? 'owner' : 'postgres'));
+	my $run = sub {
+		my $out = '';
+
+		return IPC::Run::run([ 'env', '-C', $dir, @settings, @_ ], '<', '/dev/null', '>', \$out, '2>&1') ? '' : $out;
+	};
+
+	croak $outcome if $outcome ne 'ok';
+	return (sub { $node->safe_psql($db, $_[0]) }, $run);
 }
 
 # A tool is a hash: its name in the page's table, its application's folder, and the file there with the settings.

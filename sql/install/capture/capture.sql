@@ -155,7 +155,7 @@ CREATE FUNCTION outbox.capture(
     old_values boolean DEFAULT false, unchanged_updates boolean DEFAULT false,
     subject_column text DEFAULT NULL, header_columns jsonb DEFAULT NULL, version_column text DEFAULT NULL, dataschema text DEFAULT NULL,
     on_key_change text DEFAULT 'split', on_truncate text DEFAULT NULL, truncate_event text DEFAULT NULL,
-    replicated boolean DEFAULT false, on_drift text DEFAULT 'warning', name text DEFAULT 'main')
+    replicated boolean DEFAULT false, on_drift text DEFAULT 'error', name text DEFAULT 'main')
 RETURNS void LANGUAGE plpgsql VOLATILE PARALLEL UNSAFE AS $$
 DECLARE
     type        pg_catalog.text := coalesce(aggregate_type, (SELECT c.relname FROM pg_catalog.pg_class c WHERE c.oid OPERATOR(pg_catalog.=) target));
@@ -174,6 +174,9 @@ BEGIN
         pg_catalog.array_cat(ARRAY[subject_column, version_column],
                              ARRAY(SELECT v FROM pg_catalog.jsonb_each_text(CASE WHEN pg_catalog.jsonb_typeof(header_columns) OPERATOR(pg_catalog.=) 'object'
                                                                                 THEN header_columns ELSE '{}' END) h (k, v)))));
+    IF aggregate_type IS NULL THEN
+        PERFORM outbox.check_default_type(target);
+    END IF;
     IF projection IS NOT NULL THEN
         -- The name of a table such as "line" means a built-in type, unless it has its schema.
         SELECT c.reltype INTO row_type FROM pg_catalog.pg_class c WHERE c.oid OPERATOR(pg_catalog.=) target;
@@ -232,6 +235,7 @@ COMMENT ON FUNCTION outbox.capture IS
 'turns changes of a table''s rows into events, by triggers. See docs/capture.md.
 
 - `aggregate_type` and `aggregate_id` default to the table''s name and the columns of its primary key.
+  The default type is refused if another table has it.
 - `insert_event`, `update_event` and `delete_event` are the event types. If any is given, only those operations are captured.
 - `condition` is a trigger''s WHEN clause. psql may show it inside a wrapper, and outbox.captures shows it as it was written.
 - `changed` ignores updates that leave these columns unchanged.
@@ -249,7 +253,7 @@ COMMENT ON FUNCTION outbox.capture IS
 - `on_truncate` is `error` to refuse TRUNCATE, or `event` to create one event of the type `truncate_event`, by default `<aggregate_type>.truncated`.
   The default is `error`, unless `truncate_event` is given or another capture of the table has such an event.
 - `replicated` also captures rows that arrive by logical replication.
-- `on_drift` decides whether writes raise a `warning` or an `error` after a named column or the projection was dropped,
+- `on_drift` decides whether writes raise an `error` or only a `warning` after a named column or the projection was dropped,
   and if the value of a column is not a valid subject or header.
 - `name` identifies the capture, and a second call with the same name replaces it. Captures with different names fire in the order of their creation';
 CALL outbox.fix_settings('outbox.capture');

@@ -1,11 +1,39 @@
 -- ------------------------------------- tables that share an aggregate type
--- The kit borrows shared_type_notice().
+-- The kit borrows the first two functions.
 
--- Tables may share a type on purpose, as an order and its lines do. So the notice is only for tables that get one type
--- by the default or by the manual's advice: those of the same name, and the relatives of plain inheritance.
---
 -- outbox.captures hides other owners' tables, but every role can read pg_trigger. In both editions, a capture's
 -- TRUNCATE trigger has its definition as the text of a jsonb. Searching that text saves parsing it for each tenant.
+CREATE FUNCTION outbox.check_default_type(target regclass)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    class  pg_class := (SELECT c FROM pg_class c WHERE c.oid = target);
+    member bytea := convert_to(btrim(jsonb_build_object('aggregate_type', class.relname)::text, '{}'),
+                               getdatabaseencoding());
+    other  regclass;
+BEGIN
+    IF EXISTS (SELECT FROM pg_trigger t
+               WHERE t.tgrelid = target AND t.tgname ~ '^outbox_capture_' AND position(member IN t.tgargs) > 0) THEN
+        RETURN;
+    END IF;
+    -- The migrations of tenants may run in parallel.
+    PERFORM pg_advisory_xact_lock(hashtextextended('outbox.capture ' || class.relname, 0));
+    SELECT min(t.tgrelid) INTO other FROM pg_trigger t
+    WHERE t.tgrelid <> target AND t.tgname ~ '^outbox_capture_' AND position(member IN t.tgargs) > 0;
+    IF other IS NOT NULL THEN
+        RAISE duplicate_object USING
+            MESSAGE = format('table %s already has the aggregate type "%s"', other, class.relname),
+            DETAIL = 'Events do not name their table, so rows with the same aggregate id would be one aggregate.',
+            HINT = format('Give this table its own type, such as aggregate_type => %L. '
+                          'If both tables hold the same aggregates, give aggregate_type => %L.',
+                          (SELECT n.nspname FROM pg_namespace n WHERE n.oid = class.relnamespace)
+                              || '_' || class.relname, class.relname);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_default_type(regclass) IS
+'fails if a table is about to get its name as its aggregate type, and another table is captured with that type';
+
+-- Tables may share a type on purpose, as an order and its lines do. So the notice is only for tables that get one type
+-- from one migration or by the manual's advice: those of the same name, and the relatives of plain inheritance.
 CREATE FUNCTION outbox.shared_type_notice(target regclass, aggregate_type text)
 RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -66,3 +94,4 @@ COMMENT ON FUNCTION outbox.shared_types() IS
 
 -- capture() runs as its caller, who may have only the single grants that an earlier release needed.
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'shared_type_notice', NULL, '1.6.0');
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'check_default_type', NULL, '2.0.0');

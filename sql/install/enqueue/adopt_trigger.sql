@@ -152,6 +152,7 @@ BEGIN
     EXECUTE format('CREATE TRIGGER outbox_adopted AFTER INSERT ON %s FOR EACH ROW EXECUTE FUNCTION %s()',
                    "table", function_name);
     EXECUTE format('COMMENT ON TRIGGER outbox_adopted ON %s IS %L', "table", note);
+    PERFORM outbox.protect_table("table");
 END $$;
 COMMENT ON FUNCTION outbox.adoption_install(regclass, text, text, text, text) IS
 'makes the trigger of outbox.adopt() and its function, with the rights of the caller;

@@ -160,6 +160,7 @@ my @calls = (
 	'BEGIN',    # so that no worker begins
 	q{SELECT outbox.forget_loss('OUTBOX')}, q{SELECT outbox.disarm('trap')}, q{SELECT outbox.arm()},
 	q{SELECT * FROM outbox.verify_archive()}, q{SELECT * FROM outbox.lint()},
+	'CREATE TEMP TABLE gone ()', 'DROP TABLE gone',
 	q{GRANT SELECT ON trap.own TO north}, q{INSERT INTO trap.own VALUES (1)}, q{SELECT outbox.capture_has_truncate_event('trap.own', 'main')}, q{SELECT outbox.rule_save('guard', 'trap.own', 'main', NULL)},
 	q{SELECT outbox.capture_check_copy('trap.own')},
 	q{SELECT outbox.backfill_save(outbox.backfill_lock('trap.own', 'main', 'e', NULL)), outbox.backfill_backlog(), outbox.backfill_is_running('trap.own', 1)},
@@ -197,7 +198,8 @@ $node->safe_psql($db, 'ALTER ROLE attacker SET outbox.allow_reset = on');
 # A new one without a call fails here: those that run with others' rights, by the catalog.
 my @definers = split(/\n/, $node->safe_psql($db, q{SELECT DISTINCT proname FROM pg_proc
 	WHERE pronamespace = 'outbox'::regnamespace AND (prosecdef OR prosrc IN ('outbox_for_caller', 'outbox_rule_save'))}));
-my %called_by = (chosen_dead_letters => qr/outbox\.redrive\(/, follow_grants => qr/^GRANT /);    # nobody may call these directly
+# Nobody may call these directly.
+my %called_by = (chosen_dead_letters => qr/outbox\.redrive\(/, follow_grants => qr/^GRANT /, refuse_drop => qr/^DROP /);
 is(join(' ', grep { my $call = $called_by{$_} // qr/outbox\.$_\(/; !grep { /$call/ } @calls } @definers), '', 'all that run with others\' rights are called');
 cmp_ok(scalar @definers, '>', 30, '... which are many');
 my $temp = <<'SQL';

@@ -135,13 +135,13 @@ is(outcome('restored', $probe), $expected, 'and keeps the captures');
 
 my ($move) = map { $_->{text} } grep { $_->{text} =~ /outbox_kit/ } blocks('docs/upgrading.md');
 outcome('restored', q{SELECT outbox.capture('users', columns => '{id,email}'); ALTER TABLE users RENAME email TO mail});
-like(($node->psql('restored', $move, on_error_die => 1))[2], qr/WARNING: .*users lists a column that was renamed/,
-	'the move to the extension warns of a listed column that it leaves out');
+like(($node->psql('restored', $move))[2], qr/ERROR: .*users lists a column that is missing/,
+	'the move to the extension refuses to leave out a listed column');
 
 $node->safe_psql('shop', $move);
 is(outcome('shop', $probe), $expected, 'after the move to the extension, each change has the same events');
 $node->safe_psql('shop', 'DROP SCHEMA outbox_kit CASCADE');
-is(outcome('shop', "SELECT proname FROM pg_proc WHERE proname ~ '^outbox_capture'; $probe"), $expected,
+is(outcome('shop', "SELECT proname FROM pg_proc WHERE proname ~ '^outbox_(un)?capture'; $probe"), $expected,
 	'and needs nothing of the kit');
 
 check_no_crash($node);

@@ -1,4 +1,4 @@
-# A capture of the kit lends no rights, and a migration makes it neither fail a write nor miss one in silence.
+# A capture of the kit lends no rights, and after a migration each write has its event or fails.
 use strict;
 use warnings;
 
@@ -27,7 +27,7 @@ sub events
 }
 
 my $capture = q{SELECT outbox.capture('t', columns => '{id,v}')};
-my $fresh = qq{SET client_min_messages = warning; DROP TABLE IF EXISTS t, u;
+my $fresh = qq{SET client_min_messages = warning; DROP TABLE IF EXISTS t, u CASCADE;
 	CREATE TABLE t (id int PRIMARY KEY, v int); GRANT INSERT ON t TO writer; $capture};
 
 app("ALTER DEFAULT PRIVILEGES GRANT EXECUTE ON FUNCTIONS TO writer; $fresh; CALL outbox.backfill('t')");
@@ -53,11 +53,11 @@ like(messages('other', "INSERT INTO outbox.source_own_$_"), qr/check option/, "a
 # Each session has its plans from before the migration.
 my $warm = 'BEGIN; INSERT INTO t VALUES (0, 0); DELETE FROM t; ROLLBACK';
 foreach my $case (
-	[ qq{RENAME TO u; CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1); $capture},
+	[ qq{RENAME TO u; CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1);
+		SELECT outbox.capture('t', 't')},
 		'u', '{"id":1,"v":2}', 'table public.t has taken its former name' ],
 	[ 'ALTER id TYPE bigint, ALTER v TYPE text', 't', '{"id":1,"v":"2"}' ],
-	[ 'RENAME v TO w', 't', '{"id":1}', 'a listed column was renamed or dropped' ],
-	[ 'DROP v, ADD secret int', 't', '{"id":1}', 'a listed column was renamed or dropped' ])
+	[ 'ADD secret int', 't', '{"id":1,"v":2}' ])
 {
 	my ($change, $table, $row, $problem) = @$case;
 	my $said = messages('app',
@@ -66,15 +66,15 @@ foreach my $case (
 	is($said . events(), "created$row deleted$row", "events go on after $change");
 	is(problem() =~ s/^capture "main" of table public.$table: //r, $problem // '', 'and health() names what is wrong');
 }
-like(messages('app', q{CALL outbox.backfill('t')}), qr/WARNING: .* no longer has: v$/m,
-	'a backfill warns of a listed column that is missing');
-unlike(messages('app', "$fresh; CALL outbox.backfill('t')"), qr/WARNING/, 'and of no other');
+like(messages('app', q{ALTER TABLE t DROP v; CALL outbox.backfill('t')}), qr/ERROR: .* no longer has: v$/m,
+	'a backfill refuses a listed column that is missing');
+unlike(messages('app', "$fresh; CALL outbox.backfill('t')"), qr/WARNING|ERROR/, 'and no other');
 
 app($fresh);
 my $conninfo = source_conninfo($source, 'app');
 $source->safe_psql('shop', qq{BEGIN ISOLATION LEVEL REPEATABLE READ;
-	SELECT dblink_exec('$conninfo', 'ALTER TABLE t RENAME v TO w'); INSERT INTO t VALUES (1, 2); COMMIT});
-is(events(), 'created{"id":1}', 'a transaction that is older than the migration writes too');
+	SELECT dblink_exec('$conninfo', 'ALTER TABLE t ALTER v TYPE text'); INSERT INTO t VALUES (1, 2); COMMIT});
+is(events(), 'created{"id":1,"v":"2"}', 'a transaction that is older than the migration writes too');
 
 app(qq{$fresh; CREATE TYPE shape AS ENUM ('curve');
 	CREATE FUNCTION refuse(shape) RETURNS json LANGUAGE sql RETURN \$1::text::json;
@@ -83,31 +83,45 @@ $source->safe_psql('shop', qq{BEGIN ISOLATION LEVEL REPEATABLE READ;
 	SELECT dblink_exec('$conninfo', 'ALTER TABLE t DROP v, ADD s shape'); INSERT INTO t VALUES (1, 'curve'); COMMIT});
 is(events(), 'created{"id":1,"s":"curve"}', 'also a new column whose cast refuses the value');
 
+# Each case has the words of the hint, and the statement that follows them.
+my $again = 'outbox.capture() again';
+my $unforce = 'ALTER TABLE public.t NO FORCE ROW LEVEL SECURITY;';
 foreach my $case (
-	[ 'RENAME id TO k', 'RENAME k TO id', 'key column missing' ],
-	[ 'DROP id', 'ADD id serial PRIMARY KEY', 'key column missing' ],
-	[ 'OWNER TO other', 'OWNER TO app', 'owner changed' ],
-	[ 'ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY', 'NO FORCE ROW LEVEL SECURITY', 'row security forced' ])
+	[ 'RENAME id TO k', 'key column missing', $again, $capture =~ s/id/k/r ],
+	[ 'DROP id, ADD k serial PRIMARY KEY', 'key column missing', $again, $capture =~ s/id/k/r ],
+	[ 'RENAME v TO w', 'a listed column was renamed or dropped', $again, $capture =~ s/v/w/r ],
+	[ 'DROP v', 'a listed column was renamed or dropped', $again, $capture =~ s/,v//r ],
+	[ 'OWNER TO other', 'owner changed', $again, "SET ROLE other; $capture" ],
+	[ 'ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY', 'row security forced', $unforce, $unforce ])
 {
-	my ($change, $undo, $state) = @$case;
+	my ($change, $state, $hint, $remedy) = @$case;
+	my $insert = 'INSERT INTO t VALUES (1), (2)';
 
 	app($fresh);
-	my $said = ($source->psql('shop', "$warm; ALTER TABLE t $change; INSERT INTO t VALUES (1), (2)"))[2];
-	is(join(' ', $said =~ /(WARNING|ERROR)/g) . events(), 'WARNING', "$change: one warning, and no event");
+	like(messages('postgres', "$warm; ALTER TABLE t $change; $insert"), qr/ERROR: .*HINT: .*\Q$hint/s,
+		"$change: a write fails");
+	is($source->safe_psql('shop', 'SELECT count(*) FROM t') . events(), 0, 'and leaves neither a row nor an event');
 	like(problem(), qr/public.t: $state/, 'health() names the cause');
-	$source->safe_psql('shop', "ALTER TABLE t $undo; $capture");
-	like(problem(), qr/changes were missed/, 'and remembers the gap');
-	app(q{CALL outbox.backfill('t')});
-	like(problem() . events(), qr/^snapshot\S+ snapshot\S+$/, 'until a backfill has sent the rows');
+	$source->safe_psql('shop', "$remedy; $insert");
+	like(problem() . events(), qr/^created\S+ created\S+$/, 'after the remedy, each row has its event');
+	$source->safe_psql('shop', q{SELECT outbox.uncapture('t'); DROP TABLE t; DROP FUNCTION IF EXISTS outbox_capture_1_t});
 }
+
+app("$fresh; SELECT outbox.uncapture('t')");
+like(messages('postgres', qq{\\set VERBOSITY verbose\nBEGIN ISOLATION LEVEL REPEATABLE READ;
+		SELECT dblink_exec('$conninfo', \$x\$DROP TABLE t; CREATE TABLE t (id int PRIMARY KEY);
+			DO 'BEGIN PERFORM outbox.capture(''t''); END'\$x\$); INSERT INTO t VALUES (1)}),
+	qr/ERROR: +40001/, 'a transaction that is older than the table is told to retry');
 
 app("$fresh; ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (id) INITIALLY DEFERRED; $capture");
 is( messages('app', q{INSERT INTO t VALUES (4); BEGIN; UPDATE t SET id = 3; UPDATE t SET id = 5; COMMIT;
 		BEGIN ISOLATION LEVEL REPEATABLE READ; DELETE FROM t; COMMIT}) . problem(),
-	'', 'a deferrable key raises no alarm by itself');
-$source->safe_psql('shop', qq{BEGIN ISOLATION LEVEL REPEATABLE READ;
-	SELECT dblink_exec('$conninfo', 'INSERT INTO t VALUES (5, 1)'); INSERT INTO t VALUES (5); DELETE FROM t; COMMIT});
-like(problem(), qr/changes were missed/, "but it does if the writer's snapshot can hide a row with the deleted key");
+	'', 'a deferrable key fails no write by itself');
+like(messages('postgres', qq{BEGIN ISOLATION LEVEL REPEATABLE READ;
+		SELECT dblink_exec('$conninfo', 'INSERT INTO t VALUES (5, 1)'); INSERT INTO t VALUES (5); DELETE FROM t}),
+	qr/ERROR: .*HINT: .*READ COMMITTED/s, "a write fails if its snapshot can hide a row with the deleted key");
+is(messages('app', 'BEGIN; INSERT INTO t VALUES (6); DELETE FROM t WHERE id = 6; COMMIT') . problem(),
+	'', 'and passes at the level that the hint names');
 events();
 
 app('ALTER TABLE t DISABLE TRIGGER USER');
@@ -129,8 +143,8 @@ is( app(q{BEGIN; INSERT INTO t SELECT generate_series(1, 300); UPDATE t SET id =
 
 app("$fresh; CREATE DOMAIN number AS int; ALTER TABLE t ALTER id TYPE number; $capture");
 like(messages('app', 'ALTER TABLE t ALTER id TYPE bigint; INSERT INTO t VALUES (5e9); DELETE FROM t'),
-	qr/\A(?!.*ERROR).*has missed a change.*empty the consumer's copy/s,
-	'a key that has outgrown its former domain fails no write, and the hint covers deleted rows');
+	qr/ERROR: .*HINT: .*outbox.capture\(\) again/s, 'a delete fails if the key has outgrown its former domain');
+is(messages('app', "$capture; DELETE FROM t"), '', 'until the hint is followed');
 
 app("$fresh; ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (id, v)");
 like(problem(), qr/no longer unique/, 'health() reports a primary key that has become wider');
@@ -153,15 +167,15 @@ is(app(q{SELECT outbox.capture('u', 't')}) . problem(), '', 'until that is captu
 my $swap = 'CREATE TABLE copy (LIKE t INCLUDING ALL); ALTER TABLE t RENAME TO u; ALTER TABLE copy RENAME TO t';
 app("SELECT outbox.uncapture('u'); $fresh; $swap");
 like(problem(), qr/public.t has no capture/, 'health() reports a table that was swapped in');
-like(app($capture) . problem(), qr/^capture "main" of table public.u: [^;]*$/, 'then only the old table');
+like(app(q{SELECT outbox.capture('t', 't')}) . problem(), qr/^capture "main" of table public.u: [^;]*$/, 'then only the old table');
 is(app(q{SELECT outbox.uncapture('u')}) . problem(), 't', 'until that is uncaptured');
-app("$fresh; $swap; DROP TABLE u");
+app("$fresh; $swap; DROP TABLE u CASCADE");
 like(problem(), qr/public.t has no capture/, 'also when the former table is gone');
 is(app(q{SELECT outbox.uncapture('t')}) . problem(), 'f', 'unless uncapture() says that this is meant');
-is(app("$fresh; DROP TABLE t") . problem(), '', 'a table that is only dropped raises no alarm');
+is(app("$fresh; DROP TABLE t CASCADE") . problem(), '', 'a table that is only dropped raises no alarm');
 
 my $long = 'x' x 60;
-app("CREATE TABLE $long (id int PRIMARY KEY); SELECT outbox.capture('$long'); DROP TABLE $long");
+app("CREATE TABLE $long (id int PRIMARY KEY); SELECT outbox.capture('$long'); DROP TABLE $long CASCADE");
 $source->safe_psql('shop', "CREATE TABLE $long (id int PRIMARY KEY)");
 like(problem(), qr/$long has no capture/, 'a replacement is reported even with a long name and another owner');
 my ($leftover) = problem() =~ /role app has left the function (\S+\(\))/;

@@ -210,7 +210,7 @@ admin(q{SELECT outbox.disarm('test')});
 like(messages(q{CALL outbox.backfill('orders')}), qr/ERROR: +55000: .*not armed/, 'refused: a database that is not armed');
 admin('SELECT outbox.arm()');
 
-app('DROP TABLE parts');
+app(q{SELECT outbox.uncapture('parts'); DROP TABLE parts});
 is(admin(q{SELECT count(*) FROM outbox.backfills WHERE event_type = 'part.snapshot'}), 0, 'a backfill goes with its table');
 app('SELECT outbox.reset()');
 is(admin('SELECT count(*) FROM outbox.backfills'), 0, 'outbox.reset() forgets all backfills');

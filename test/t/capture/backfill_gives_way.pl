@@ -214,7 +214,7 @@ foreach my $case (
 	[ "ALTER TABLE %s RENAME TO awaited; $until_awaited", qr/ERROR: .*renamed/ ],
 	[ q{SELECT outbox.capture('%s', columns => '{id}')}, qr/ERROR: .*cannot continue/ ],
 	[ q{SELECT outbox.uncapture('%s')}, qr/ERROR: .*cannot continue/ ],
-	[ 'DROP TABLE %s', qr/ERROR: .*does not exist/ ])
+	[ q{SELECT outbox.uncapture('%1$s'); DROP TABLE %1$s}, qr/ERROR: .*does not exist/ ])
 {
 	my ($statement, $outcome) = @$case;
 	my $table = 'altered_' . ++$number;

@@ -129,7 +129,7 @@ is(sql(q{SELECT string_agg(captured || ' ' || state, ', ' ORDER BY captured::tex
 	'orders enabled always, orders_new enabled always', 'outbox.captures lists both');
 sql('ALTER TABLE orders_new DISABLE TRIGGER ALL; ALTER TABLE orders_new ENABLE TRIGGER ALL');
 is(findings('orders_new'), 'error', 'lint() reports that replicated rows are no longer captured after pg_restore --disable-triggers');
-sql('DROP TABLE orders_new');
+is(error_of('DROP TABLE orders_new'), '', 'one of two tables with the same triggers can be dropped');
 
 sql(<<'SQL');
 SET ROLE owner;

@@ -122,7 +122,7 @@ ALTER TABLE parts_b DROP junk;
 ALTER TABLE parts ATTACH PARTITION parts_b FOR VALUES IN ('b');
 SELECT outbox.capture('parts', aggregate_id => '{id}', replicated => true, on_truncate => 'event');
 CREATE TABLE dropped (id int PRIMARY KEY);
-SELECT outbox.capture('dropped'), outbox.guard('dropped');
+SELECT outbox.capture('dropped'), outbox.guard('dropped'), outbox.uncapture('dropped');
 DROP TABLE dropped;
 INSERT INTO shop."Order Lines" VALUES (1, 1, 5), (1, 2, 0);
 INSERT INTO parts VALUES (1, 'a', 1), (2, 'b', 2);

@@ -71,7 +71,8 @@ SQL
 	is(copy_of($captured), '1=A 3=AB',
 		'... which makes it right, without private rows or another order of triggers');
 	is(warnings_of($removed), '', '... and ends the warning');
-	as_owner('DELETE FROM articles; DROP TABLE articles');
+	as_owner("DELETE FROM articles; SELECT outbox.uncapture(captured, name) FROM outbox.captures;
+		DROP TABLE articles");
 }
 
 foreach my $case (
@@ -87,7 +88,7 @@ foreach my $case (
 	like(warnings_of("$capture, condition => 'true')"), $ids_can_shift ? qr/WARNING: .*deferrable key/ : qr/\A\z/,
 		'... with a condition, capture() warns only if rows can exchange their ids');
 	like(finding('problem', 'slots'), qr/"main"/, '... and lint() names the capture');
-	as_owner('DROP TABLE slots');
+	as_owner(q{SELECT outbox.uncapture('slots'); DROP TABLE slots});
 }
 
 as_owner('CREATE TABLE notes (id int PRIMARY KEY)');

@@ -19,7 +19,8 @@ sub warnings_of { my ($query) = @_; return error_of("SET ROLE owner; SET client_
 
 my $outdated = q{SELECT detail FROM outbox.health() WHERE reason = 'capture_outdated'};
 my $project = 'CREATE OR REPLACE FUNCTION project(text, old t, new t) RETURNS jsonb RETURN to_jsonb(new."a b")';
-my $fresh = qq{DROP TABLE IF EXISTS t, u CASCADE; CREATE TABLE t (id int PRIMARY KEY, "a b" int, c int); $project};
+my $fresh = qq{SELECT outbox.uncapture(captured, name) FROM outbox.captures;
+	DROP TABLE IF EXISTS t, u CASCADE; CREATE TABLE t (id int PRIMARY KEY, "a b" int, c int); $project};
 
 foreach my $argument (
 	q{aggregate_id => '{a b}'}, q{columns => '{a b}'}, q{changed => '{a b}'}, q{subject_column => 'a b'},

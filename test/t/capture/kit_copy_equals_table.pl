@@ -1,6 +1,6 @@
 # The applications of copy_equals_table.pl write a table that the kit captures, beside migrations and backfills.
-# After each scene the copy that a consumer builds from the events equals the table. Neither the capture nor a backfill
-# fails a write, and no event has a secret.
+# After each scene the copy that a consumer builds from the events equals the table. A backfill fails no write, and the
+# capture only one whose event it cannot make. No event has a secret.
 #
 # CAPTURE_SEED is the first seed, and CAPTURE_CASES the number of seeds. The first CAPTURE_SIDECARS of them run once
 # more, with outbox-sidecar, NATS and a subscription. A failure prints its history.
@@ -44,6 +44,7 @@ sub check_error
 {
 	my ($error) = @_;
 
+	return if $app->has_deferrable_key && $error =~ /cannot make its event.*above READ COMMITTED/s;
 	die "the capture fails a write: $error" if $error =~ /function \S*outbox/;
 	die "a write fails: $error" if $error !~ /SQLSTATE:  (23...|P0004|21000|27000|0A000|55000|55006)/;
 	return;
@@ -87,18 +88,13 @@ sub install_kit
 	return;
 }
 
-# Returns the number of events and of warnings. No trigger of the application reacts to the row.
-sub effects_of_one_insert
+# No trigger of the application reacts to the row.
+sub expect_working_capture
 {
 	my $before = events();
 
 	step('c', $app->insert(fresh_id()));
-	return (events() - $before, scalar(() = session('postgres', 'c')->reports));
-}
-
-sub expect_working_capture
-{
-	my ($events) = effects_of_one_insert();
+	my $events = events() - $before;
 
 	die "an insert has $events events\n" if $events != 1;
 	return;
@@ -193,7 +189,7 @@ sub migrate_secrets
 	return map { step('owner', $app->spell($_)) } $app->secret_migration;
 }
 
-# Events go on, and only a missing listed column needs a new call. The consumer's rows get their columns by a backfill.
+# Only a missing listed column needs a new call. The consumer's rows get their columns by a backfill.
 sub migrate_payload
 {
 	my ($kind, $name) = (one_of(qw(add rename rename drop)), 'c' . fresh_id());
@@ -216,20 +212,31 @@ sub migrate_payload
 		step('owner', $app->spell('ALTER TABLE t DROP IF EXISTS twice'));
 		$app->leave_out_of_payload('twice');
 	}
+	if ($app->{payload} eq 'columns' && @{ $app->{columns} } != $columns_before)
+	{
+		write_after_migration();
+		return repair();
+	}
 	expect_working_capture();
-	return backfill() if $app->{payload} ne 'columns' || @{ $app->{columns} } == $columns_before;
-	die "a listed column is missing, and health() is silent\n" if !health_asks_for_capture();
-	return repair();
+	return backfill();
 }
 
-# Writes go on. One that makes no event warns, and health() says what to do.
+# An insert has its event, or it fails and health() says what to do.
 sub write_after_migration
 {
-	my ($events, $warnings) = effects_of_one_insert();
+	my $before = events();
+	my $error = error_in('postgres', 'c', $app->insert(fresh_id()));
 
-	die "an insert has neither an event nor a warning\n" if !$events && !$warnings;
-	die "an insert has no event, and health() is silent\n" if !$events && !health_asks_for_capture();
-	one_of(\&one_statement, \&transaction)->() foreach 1 .. 3;
+	if ($error)
+	{
+		die "an insert fails: $error" if $error !~ /cannot make its event/;
+		die "an insert fails, and health() is silent\n" if !health_asks_for_capture();
+	}
+	else
+	{
+		die "an insert has no event\n" if events() == $before;
+		one_of(\&one_statement, \&transaction)->() foreach 1 .. 3;
+	}
 	install_kit() if chance(0.2);
 	return;
 }
@@ -261,7 +268,7 @@ sub migrate_key
 	return repair();
 }
 
-# The capture works again, but health() must remember the changes that it has missed.
+# The capture works again, and has missed nothing.
 sub revert_renamed_key
 {
 	my $column = one_of(split(/,/, $app->{key}));
@@ -270,7 +277,7 @@ sub revert_renamed_key
 	step('owner', $app->renaming($column, 'k' . fresh_id()));
 	write_after_migration();
 	step('owner', $app->renaming($column, $former));
-	return health_asks_for_capture() ? repair() : ();
+	return expect_working_capture();
 }
 
 # The manual's way misses no change, even of a writer whose snapshot is older than the migration.
@@ -281,7 +288,7 @@ sub migrate_and_capture_at_once
 	step('a', 'BEGIN ISOLATION LEVEL ' . isolation_level() . '; SELECT');
 	step('owner', join('; ', $app->renaming($renamed, 'm' . fresh_id()), $app->capture));
 	try_write('a', $_) foreach statement(), 'COMMIT';
-	die "a change was missed\n" if !$app->has_deferrable_key && health_asks_for_capture();
+	die "a change was missed\n" if health_asks_for_capture();
 	return $renamed eq 't' ? () : backfill();
 }
 
@@ -346,21 +353,11 @@ sub set_up
 	return;
 }
 
-# Above READ COMMITTED, the kit can't see who else has a deferrable key, and health() may ask for a repair.
-# Even then the copy must be right beforehand, unless two writers have overlapped.
 sub play_scene
 {
-	my ($scene, %is) = @_;
+	my ($scene) = @_;
 
 	$scene->();
-	if ($app->has_deferrable_key && $scene != \&one_statement && health_asks_for_capture())
-	{
-		compare_copy() if !$is{overlapping};
-		capture();
-		$consumer->start_anew;
-		step('owner', $app->backfill);
-		$count{'repairs for a deferrable key'}++;
-	}
 	compare_copy();
 	die "health() asks for a capture that works\n" if health_asks_for_capture();
 	return;
@@ -379,7 +376,7 @@ sub play
 	# It is "a" that closes a cycle, and it should be the victim in every run of a seed.
 	step('a', q{RESET ROLE; SET deadlock_timeout = '20ms'; SET ROLE writer});
 	step('b', q{RESET ROLE; SET deadlock_timeout = '10s'; SET ROLE writer});
-	play_scene(one_of(\&overlapping_transactions, \&contended_id), overlapping => 1) foreach 1 .. 16;
+	play_scene(one_of(\&overlapping_transactions, \&contended_id)) foreach 1 .. 16;
 	return;
 }
 

@@ -1,6 +1,7 @@
 # The changes that migration tools write, beside a writer, in both editions and with and without "columns".
 # After each, later writes reach a consumer's copy, or health() warns and its remedy makes the copy right.
-# The exceptions are those that docs/schema-migrations.md lists. No migration and no write fails.
+# The exceptions are those that docs/schema-migrations.md lists.
+# A write that cannot make its event fails until the remedy. drops.pl has the migrations that are refused.
 
 use strict;
 use warnings;
@@ -13,8 +14,6 @@ use PostgreSQL::Test::Utils;
 use Test::More;
 
 my %EXCEPTIONS = (
-	'drop the table, and create it again' => 'the extension',
-	'put a replacement table in place, and drop the old one' => 'the extension',
 	'put a replacement table in place with `SET SCHEMA`' => 'the extension',
 	'move the table, and drop its former schema with `CASCADE`' => 'the kit',
 	'rename the table without calling `capture` again, and later put a replacement table in place' => 'the kit',
@@ -34,9 +33,10 @@ my $SWAP_TABLE = 'CREATE TABLE orders_new (LIKE orders INCLUDING ALL); INSERT IN
 #   old_table                a replaced table that remains, and is emptied later
 #   captures_again           the migration repeats the capture() call
 #   warns                    a pattern for the setups in which health() warns
+#   fails                    a pattern for the setups in which writes also fail
 my @MIGRATIONS = (
-	[ 'rename a column', 'ALTER TABLE orders RENAME total TO amount', total => 'amount', warns => 'kit with columns' ],
-	[ 'rename the key', 'ALTER TABLE orders RENAME id TO number', id => 'number', warns => 'kit' ],
+	[ 'rename a column', 'ALTER TABLE orders RENAME total TO amount', total => 'amount', fails => 'kit with columns' ],
+	[ 'rename the key', 'ALTER TABLE orders RENAME id TO number', id => 'number', fails => 'kit' ],
 	[ 'rename a column and back', 'ALTER TABLE orders RENAME total TO amount;
 		ALTER TABLE orders RENAME amount TO total' ],
 	[ 'rename the table', 'ALTER TABLE orders RENAME TO sales', table => 'sales' ],
@@ -45,7 +45,7 @@ my @MIGRATIONS = (
 	[ 'retype the key', 'ALTER TABLE orders ALTER id TYPE bigint' ],
 	[ 'add a column with a default', q{ALTER TABLE orders ADD status text NOT NULL DEFAULT 'new'} ],
 	[ 'add a column with a volatile default', 'ALTER TABLE orders ADD token uuid DEFAULT gen_random_uuid()' ],
-	[ 'drop a column', 'ALTER TABLE orders DROP note', note => undef, warns => 'kit with columns' ],
+	[ 'drop a column', 'ALTER TABLE orders DROP note', note => undef, fails => 'kit with columns' ],
 	[ 'drop a column that is not listed', 'ALTER TABLE orders DROP secret' ],
 	[ 'swap a column', "$NEW_TOTAL; $SWAP_TOTAL", warns => 'extension with columns' ],
 	[ 'swap a column, and capture again', "$NEW_TOTAL; $SWAP_TOTAL", captures_again => 1 ],
@@ -57,6 +57,7 @@ my @MIGRATIONS = (
 		ALTER TABLE orders RENAME total_new TO total; ALTER TABLE orders ADD total_new numeric" ],
 	[ 'swap the key', "$NEW_ID; ALTER TABLE orders RENAME id TO id_old; ALTER TABLE orders RENAME id_new TO id",
 		warns => 'extension' ],
+	[ 'replace the key', "$NEW_ID; ALTER TABLE orders DROP id", id => 'id_new', fails => 'extension|kit' ],
 	[ 'drop the key, and rename another into its place',
 		"$NEW_ID; ALTER TABLE orders DROP id; ALTER TABLE orders RENAME id_new TO id" ],
 	[ 'put a replacement table in place', $SWAP_TABLE, old_table => 'orders_old', warns => 'extension|kit' ],
@@ -64,13 +65,14 @@ my @MIGRATIONS = (
 		captures_again => 1, warns => 'extension|kit' ],
 	[ 'put a replacement table in place by the manual', "$SWAP_TABLE; SELECT outbox.uncapture('orders_old')",
 		old_table => 'orders_old', captures_again => 1 ],
-	[ 'put a replacement table in place, and drop the old one', "$SWAP_TABLE; DROP TABLE orders_old", warns => 'kit' ],
+	[ 'put a replacement table in place, and drop the old one',
+		"$SWAP_TABLE; SELECT outbox.uncapture('orders_old'); DROP TABLE orders_old", captures_again => 1 ],
 	[ 'put a replacement table in place with `SET SCHEMA`',
 		"ALTER TABLE orders SET SCHEMA other; $CREATE; INSERT INTO orders TABLE other.orders",
 		old_table => 'other.orders', warns => 'kit' ],
 	[ 'drop the table, and create it again',
-		"CREATE TABLE saved AS TABLE orders; DROP TABLE orders; $CREATE; INSERT INTO orders TABLE saved",
-		warns => 'kit' ],
+		"CREATE TABLE saved AS TABLE orders; SELECT outbox.uncapture('orders'); DROP TABLE orders; $CREATE;
+		INSERT INTO orders TABLE saved", captures_again => 1 ],
 	[ 'rename the table without calling `capture` again, and later put a replacement table in place',
 		'ALTER TABLE orders RENAME TO sales; ' . $SWAP_TABLE =~ s/orders/sales/gr,
 		table => 'sales', old_table => 'sales_old', warns => 'extension' ],
@@ -80,7 +82,7 @@ my @MIGRATIONS = (
 	[ 'move the table, and drop its former schema with `CASCADE`',
 		'ALTER TABLE orders SET SCHEMA other; DROP SCHEMA app CASCADE' ],
 	[ 'force row security', 'ALTER TABLE orders ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
-		CREATE POLICY writers ON orders TO writer USING (true)', warns => 'kit' ]);
+		CREATE POLICY writers ON orders TO writer USING (true)', fails => 'kit' ]);
 
 my %EDITIONS = (
 	extension => {
@@ -177,6 +179,7 @@ sub wait_for_waiter
 }
 
 # The migration waits for an open write, and the next write waits for the migration. The writer keeps its session.
+# Returns that write's error.
 sub migrate
 {
 	my ($sql, %facts) = @_;
@@ -195,7 +198,7 @@ sub migrate
 		wait_for_waiter();
 		run($owner, 'COMMIT');
 	}
-	return finish($writer);
+	return ($writer->finish)[1];
 }
 
 # Takes only the steps that the remedy names.
@@ -223,14 +226,15 @@ sub outcome_of
 	my ($sql, %facts) = @_;
 
 	set_up();
-	migrate($sql, %facts);
+	my $error = migrate($sql, %facts);
 	my $remedy = remedy();
 
+	return $error if $error && $error !~ /cannot make its event|not what outbox.capture/;
 	follow($remedy);
 	run($writer, writes(5));
 	run($owner, "DELETE FROM $app{old_table}") if $app{old_table};
 	return differences() eq '' ? 'right' : 'wrong without a warning' if $remedy eq '';
-	return differences(after_backfill => 1) . remedy() || 'right after the remedy';
+	return differences(after_backfill => 1) . remedy() || ($error ? 'refused until' : 'right after') . ' the remedy';
 }
 
 sub check
@@ -239,6 +243,7 @@ sub check
 	my $setup = "the $edition_name " . ($lists_columns ? 'with columns' : 'without columns');
 	my $expected = $facts{warns} && $setup =~ $facts{warns} ? 'right after the remedy' : 'right';
 
+	$expected = 'refused until the remedy' if $facts{fails} && $setup =~ $facts{fails};
 	return is(outcome_of($sql, %facts), $expected, "$setup: $name: $expected")
 	  if ($EXCEPTIONS{$name} // '') !~ /$edition_name|both/;
 	is(outcome_of($sql, %facts), 'wrong without a warning', "$setup: $name: still an exception");

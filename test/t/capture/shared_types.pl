@@ -1,11 +1,12 @@
-# An event does not name its table. So capture() of both editions gives a notice if the calls that the manual shows
-# would make one aggregate of two tables' rows, whoever owns the other table. Migration tools hide notices, so
-# lint() repeats it, and the reference has a query for the kit.
+# An event does not name its table. So capture() of both editions refuses a default type that another table has,
+# whoever owns that. It gives a notice if a given type may make one aggregate of two tables' rows. Migration tools hide
+# notices, so lint() repeats it, and the reference has a query for the kit.
 
 use strict;
 use warnings;
 
 use OutboxDocs;
+use OutboxPsql;
 use OutboxSource;
 use OutboxTest;
 use Test::More;
@@ -56,8 +57,9 @@ sub after_migration
 	my ($of_kit) = grep { /HAVING/ } map { $_->{text} } blocks('docs/reference/capture.md');
 	my $check = $db eq 'shop' ? $of_kit : q{SELECT object FROM outbox.lint() WHERE problem ~ 'same aggregate type'};
 
-	source_sql($node, $_, "SET client_min_messages = warning; DROP TABLE orders;
-		CREATE TABLE orders (id serial PRIMARY KEY); $call", $db) foreach qw(acme globex);
+	source_sql($node, $_, "SET client_min_messages = warning;
+		SELECT outbox.uncapture(captured, name) FROM outbox.captures WHERE captured = 'orders'::regclass;
+		DROP TABLE orders; CREATE TABLE orders (id serial PRIMARY KEY); $call", $db) foreach qw(acme globex);
 	return join(' ', sort $node->safe_psql($db, $check) =~ /(\w+\.orders)/g);
 }
 
@@ -78,7 +80,16 @@ sub check_schemas
 {
 	is(capture('acme', q{'orders'}), '', "$db: no notice for the first table");
 	is(capture('acme', q{'orders', name => 'second'}), '', "$db: nor for its second capture");
-	like(capture('globex', q{'orders'}), notice_of('acme.orders'), "$db: a notice for another owner's namesake");
+	my $error = capture('globex', q{'orders'});
+	my ($own, $shared) = $error =~ /(aggregate_type => '\w+')/g;
+
+	like($error, qr/ERROR: .* acme\.orders /, "$db: another owner's namesake is refused");
+	is(source_sql($node, 'globex', 'SELECT count(*) FROM outbox.captures', $db), 0, "$db: and is not captured");
+	is(capture('globex', "'orders', " . ($own // 'NULL')), '', "$db: the hint gives it a type of its own");
+	like(capture('globex', "'orders', " . ($shared // 'NULL')), notice_of('acme.orders'), "$db: or the same type");
+	like(capture('globex', 'captured, aggregate_type, aggregate_id, name => name) FROM outbox.captures WHERE (true'),
+		notice_of('acme.orders'), "$db: that call can be repeated with the arguments in outbox.captures");
+	like(capture('acme', q{'orders'}), notice_of('globex.orders'), "$db: and so can the first table's");
 	is(capture('globex', q{'orders', 'order'}), '', "$db: a type of its own ends it, though the other begins alike");
 	is(capture('acme', q{'orders'}), '', "$db: also for the first table");
 
@@ -101,7 +112,22 @@ sub check_relatives
 	is(capture('acme', q{'vehicles'}), '', "$db: unless that has its own type");
 	like(capture('acme', q{'vans', 'vehicles'}), notice_of('acme.vehicles'), "$db: and for a child with that type");
 	is(capture('acme', q{'visits'}), '', "$db: none for a partitioned table");
-	like(capture('globex', q{'visits'}), notice_of('acme.visits'), "$db: but one for its namesake");
+	like(capture('globex', q{'visits', 'visits'}), notice_of('acme.visits'), "$db: but one for its namesake");
+	return;
+}
+
+sub check_parallel_migrations
+{
+	my ($first, $second) = map { OutboxPsql::session($node, user => $_, database => $db) } qw(acme globex);
+	my $call = q{CREATE TABLE carts (id int PRIMARY KEY); SELECT outbox.capture('carts')};
+
+	$first->start("BEGIN; $call");
+	$first->finish;
+	$second->start($call);
+	wait_for_query($node, $db, 'SELECT count(*) > 0 FROM pg_locks WHERE NOT granted');
+	$first->start('COMMIT');
+	$first->finish;
+	like(($second->finish)[1], qr/ acme\.carts /, "$db: of two parallel migrations, the second is refused");
 	return;
 }
 
@@ -123,6 +149,7 @@ foreach my $edition (qw(postgres shop))
 	check_relatives();
 	check_lint() if $db eq 'postgres';
 	check_tenants();
+	check_parallel_migrations();
 }
 
 done_testing();

@@ -21,7 +21,8 @@ sub new_table
 	my ($columns) = @_;
 
 	return sql(qq{
-		SET client_min_messages = error; SET ROLE app; DROP TABLE IF EXISTS messages;
+		SET client_min_messages = error; SET ROLE app;
+		SELECT outbox.unadopt("table") FROM outbox.adoptions; DROP TABLE IF EXISTS messages;
 		CREATE TABLE messages (n int GENERATED ALWAYS AS IDENTITY, $columns); GRANT INSERT ON messages TO writer});
 }
 

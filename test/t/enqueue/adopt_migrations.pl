@@ -38,6 +38,7 @@ my %SETUPS = (
 #   broken, outdated     a pattern for the setups in which health() has this reason
 #   silent               a pattern for the setups in which it is one of the manual's exceptions
 #   only                 a pattern for the setups to which it applies
+#   edition              the only edition that does not refuse it, as capture/drops.pl shows
 #   next_id              the id of the next row
 #   adopts_again         further arguments, with which the table is adopted again after "before"
 my @MIGRATIONS = (
@@ -86,23 +87,25 @@ my @MIGRATIONS = (
 	[ 'rename the table, and leave a view', "$RENAME; CREATE VIEW messages AS TABLE notes" ],
 	[ 'move the table to another schema', 'ALTER TABLE messages SET SCHEMA other' ],
 	[ 'put a replacement table in place', $SWAP, outdated => '.' ],
-	[ 'put a replacement table in place, and drop the old one', "$SWAP; DROP TABLE messages_old", outdated => '.' ],
-	[ 'drop the table, and create it again', "DROP TABLE messages; CREATE TABLE messages ($COLUMNS)", outdated => '.' ],
+	[ 'put a replacement table in place, and drop the old one', "$SWAP; DROP TABLE messages_old CASCADE",
+		edition => 'the kit', outdated => '.' ],
+	[ 'drop the table, and create it again', "DROP TABLE messages CASCADE; CREATE TABLE messages ($COLUMNS)",
+		edition => 'the kit', outdated => '.' ],
 	[ "replace the table's schema with a copy", "DROP SCHEMA other; ALTER SCHEMA app RENAME TO other; CREATE SCHEMA app;
 		CREATE TABLE messages ($COLUMNS)", outdated => '.' ],
 	[ 'make it the partition of a new table', 'ALTER TABLE messages RENAME TO messages_old;
 		CREATE TABLE messages (LIKE messages_old INCLUDING ALL) PARTITION BY RANGE (id);
 		ALTER TABLE messages ATTACH PARTITION messages_old DEFAULT', outdated => '.' ],
 	[ 'widen a partitioned table', 'ALTER TABLE messages ALTER kind TYPE text', adopts_again => '',
-		before => "DROP TABLE messages; CREATE TABLE messages ($COLUMNS) PARTITION BY RANGE (id);
-		CREATE TABLE part PARTITION OF messages DEFAULT" ],
+		before => "SELECT outbox.unadopt('messages'); DROP TABLE messages;
+		CREATE TABLE messages ($COLUMNS) PARTITION BY RANGE (id); CREATE TABLE part PARTITION OF messages DEFAULT" ],
 	[ 'move the table, and drop its former schema with `CASCADE`',
 		'ALTER TABLE messages SET SCHEMA other; DROP SCHEMA app CASCADE', silent => '.' ],
 	[ 'rename the table without adopting it again, and later put a replacement table in place',
 		$SWAP =~ s/messages/notes/gr,
 		before => $RENAME, table => 'notes', silent => '.' ],
 	[ 'let the application write a new table of another name',
-		"CREATE TABLE notes ($COLUMNS); DROP TABLE messages", table => 'notes', silent => '.' ],
+		"CREATE TABLE notes ($COLUMNS)", table => 'notes', silent => '.' ],
 	[ 'put a view of a new table in its place', "$RENAME; CREATE TABLE newer ($COLUMNS);
 		CREATE VIEW messages AS TABLE newer", silent => '.' ]);
 
@@ -309,7 +312,7 @@ foreach my $edition ([ 'the extension', 'postgres' ], [ 'the kit', 'shop' ])
 		{
 			my (undef, undef, %facts) = @$migration;
 
-			next if $facts{only} && $setup !~ $facts{only};
+			next if $facts{only} && $setup !~ $facts{only} || ($facts{edition} // $where) ne $where;
 			create_table();
 			run($owner, adopt_call('false'));
 			check($where, @$migration);
@@ -342,7 +345,8 @@ foreach my $edition ([ 'the extension', 'postgres' ], [ 'the kit', 'shop' ])
 	}
 
 	create_table();
-	run($owner, join('; ', adopt_call('false'), $SWAP, adopt_call('false'), 'DROP TABLE messages_old'));
+	run($owner, join('; ', adopt_call('false'), $SWAP, adopt_call('false')));
+	run($owner, 'DROP TRIGGER outbox_adopted ON messages_old');
 	run($owner, q{SELECT outbox.unadopt('messages')});
 	is(join('', finding()), '', "$where: after unadopt(), nothing warns of an earlier table of that name");
 

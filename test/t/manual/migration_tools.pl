@@ -1,4 +1,5 @@
 # Alembic, Django and Drizzle keep unpublished events with the settings of docs/schema-migrations.md.
+# Alembic and Django also change and drop the captured table.
 
 use strict;
 use warnings;
@@ -26,6 +27,34 @@ like(page_text('test/apps/migrations/alembic/migrations/env.py'), qr/\Q$filter\E
 my $django = { name => 'Django', folder => "$applications/django", settings => 'shop/models.py' };
 check_tool($django);
 check_without($django, 'managed = False', 'kit', qr/^version 2 fails.*"events" already exists/s);
+
+my $capture = q{SELECT outbox.capture('orders', 'order')};
+my $third_order = q{INSERT INTO orders VALUES (3); SELECT count(*) FROM outbox.history('order', '3')};
+my @change = qw(/usr/bin/python3 change.py);
+
+foreach my $edition (qw(extension kit))
+{
+	my ($sql, $run) = deployed($alembic, $edition);
+
+	is($run->(@change, 'columns'), '', "Alembic, $edition: a column is renamed and dropped");
+	like($run->(@change, 'rebuild'), qr/cannot drop.*uncapture/s, '... a rebuild is refused, and names uncapture()');
+	is($run->(@change, q{SELECT outbox.uncapture('orders')}, 'rebuild', $capture), '', '... with which it passes');
+	is($sql->($third_order), 1, '... and events go on');
+	is($run->(@change, q{SELECT outbox.uncapture('orders')}, 'drop'), '', '... until a down step drops the table');
+
+	($sql, $run) = deployed($django, $edition);
+	if ($edition eq 'extension')
+	{
+		my ($remedy) = $run->(@change, 'drop') =~ /^HINT: .*(SELECT .*?;)/m;
+
+		is($run->(@change, $remedy // 'no hint', 'columns', $capture), '', 'Django: DeleteModel is refused with a hint');
+	}
+	else
+	{
+		is($run->(@change, 'columns'), '', 'Django, kit: a column is renamed and dropped');
+	}
+	is($sql->($third_order), 1, '... and events go on after RenameField and RemoveField');
+}
 
 my $drizzle =
   { name => 'Drizzle', folder => npm_folder('test/apps/migrations/drizzle'), settings => 'drizzle.config.js' };

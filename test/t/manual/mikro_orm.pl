@@ -3,6 +3,7 @@
 use strict;
 use warnings;
 
+use OutboxDocs;
 use OutboxMigrations;
 use OutboxNode;
 use Test::More;
@@ -22,6 +23,18 @@ subtest 'schema:update' => sub {
 	local $ENV{APP_UPDATES_SCHEMA} = 1;
 	check_tool($tool);
 	check_without($tool, q{ignoreSchema: ['outbox']}, 'kit', qr/^the events are gone/);
+};
+
+subtest 'schema:drop' => sub {
+	foreach my $edition (qw(extension kit))
+	{
+		my ($sql, $run) = deployed($tool, $edition);
+
+		$sql->(grep { /SET outbox.allow_reset/ } map { $_->{text} } blocks('docs/testing.md'))
+		  if $edition eq 'extension';
+		is($run->("PATH=$ENV{NEWER_NODE_BIN}:$ENV{PATH}", qw(node_modules/.bin/mikro-orm schema:drop --run))
+			  . $sql->(q{SELECT to_regclass('orders')}), '', "$edition: it empties a test database");
+	}
 };
 
 done_testing();

@@ -33,6 +33,13 @@ check_tool($typeorm);
 	like(outcome_of($typeorm, 'kit'), qr/^the events are gone/, '... but not with an entity for outbox.events');
 }
 
+my ($sql, $run) = deployed($typeorm, 'extension');
+my @rebuild = qw(APP_DROPS_SCHEMA=1 sh deploy);
+
+like($run->(@rebuild), qr/outbox.uncapture/, 'TypeORM: with the extension, schema:drop is refused');
+$sql->(grep { /SET outbox.allow_reset/ } map { $_->{text} } blocks('docs/testing.md'));
+is($run->(@rebuild), '', '... but not in a test database');
+
 like(page_text('docs/producing.md'), qr/\*\*With Prisma or TypeORM, map nothing in the schema `outbox`/,
 	'the page that offers to map outbox.events warns of both');
 

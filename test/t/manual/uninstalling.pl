@@ -35,6 +35,7 @@ my $captures = <<'SQL';
 SELECT outbox.capture('"Sales"."Orders"', 'order'), outbox.adopt('messages', 'debezium');
 CREATE TABLE former (id integer PRIMARY KEY);
 SELECT outbox.capture('former', 'former');
+SELECT outbox.uncapture('former');
 DROP TABLE former;
 SQL
 my @writes = (

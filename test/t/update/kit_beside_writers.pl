@@ -84,7 +84,7 @@ if (is_since($release, '1.6.0'))
 {
 	my $leftovers = q{SELECT count(*) FROM pg_class WHERE relkind = 'r' AND relname ~ '^source_.*_sidecar$'};
 
-	owner('DROP TABLE orders; DROP SCHEMA outbox CASCADE');
+	owner('DROP TABLE orders CASCADE; DROP SCHEMA outbox CASCADE');
 	owner(release_kit($release));
 	owner(q{BEGIN; TABLE outbox.source_older_sidecar; PREPARE TRANSACTION 'open'});
 	is(messages_of_kit(), '', 'the update does not wait for a transaction that has used a retired table');

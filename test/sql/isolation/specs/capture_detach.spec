@@ -12,6 +12,7 @@ setup
 }
 teardown
 {
+	DO 'BEGIN PERFORM outbox.uncapture(captured, name) FROM outbox.captures; END';
 	DROP TABLE item;
 	DROP TABLE IF EXISTS item_0, item_1;
 	DROP EXTENSION outbox;

@@ -10,6 +10,7 @@ setup
 }
 teardown
 {
+	DO 'BEGIN PERFORM outbox.uncapture(captured, name) FROM outbox.captures; END';
 	DROP TABLE line, other;
 	DROP EXTENSION outbox;
 }

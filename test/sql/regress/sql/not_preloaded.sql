@@ -56,6 +56,8 @@ SELECT outbox.enqueue('guarded', '1', 'e', '{}') IS NOT NULL AS ok;
 RELEASE s;
 COMMIT;
 SELECT * FROM pg_temp.events_of('captured');
+DROP TABLE captured;
+SELECT outbox.uncapture('captured');
 DROP TABLE captured, guarded;
 
 -- A projection's lock is not an event, and neither is one that was rolled back under that lock.
@@ -69,6 +71,7 @@ SELECT outbox.enqueue('quiet', '1', 'e', '{}') IS NOT NULL AS ok;
 ROLLBACK TO s;
 COMMIT;
 DROP FUNCTION no_event;
+SELECT outbox.uncapture('quiet');
 DROP TABLE quiet;
 
 -- the extension goes and comes

@@ -1,0 +1,66 @@
+-- ------------------------ commands that would end a capture or an adoption
+-- The kit has no event triggers: see sql/source/68-protection.sql.
+
+-- The triggers are gone when this runs. Because it is STABLE, it sees the catalog as it was when the command began.
+-- A partition's triggers are clones, which the views leave out. A copy on another table keeps the events going.
+CREATE FUNCTION outbox.refuse_drop()
+RETURNS event_trigger LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    triggers oid[];
+    dropped  record;
+    ended    outbox.rules;
+BEGIN
+    -- pg_restore --clean and outbox.uncapture() send DROP TRIGGER. The other commands tear a database down.
+    IF TG_TAG IN ('DROP TRIGGER', 'DROP SCHEMA', 'DROP OWNED', 'DROP EXTENSION')
+       OR current_setting('outbox.allow_reset', true) = 'on' THEN
+        RETURN;
+    END IF;
+    triggers := ARRAY(SELECT d.objid FROM pg_event_trigger_dropped_objects() d WHERE d.object_type = 'trigger');
+    FOR dropped IN
+        SELECT d.objid, format('%I.%I', d.address_names[1], d.address_names[2]) AS table_name
+        FROM pg_event_trigger_dropped_objects() d
+        WHERE d.object_type = 'trigger' AND NOT d.is_temporary AND d.address_names[3] ~ '^outbox_(capture_|adopted$)'
+    LOOP
+        IF NOT EXISTS (SELECT FROM pg_trigger t WHERE t.oid = dropped.objid) THEN
+            RAISE serialization_failure USING
+                MESSAGE = format('table %s was captured or adopted concurrently', dropped.table_name),
+                HINT = 'Retry the transaction.';
+        END IF;
+
+        SELECT r.* INTO ended FROM outbox.rule_triggers t JOIN outbox.rules r USING (kind, id, target)
+        WHERE t.oid = dropped.objid AND t.for_each_row;
+        IF FOUND AND NOT EXISTS (SELECT FROM outbox.rules r
+                                 WHERE r.kind = ended.kind AND r.id = ended.id AND r.target <> ended.target
+                                   AND r.carrier <> ALL (triggers)) THEN
+            RAISE dependent_objects_still_exist USING
+                MESSAGE = format('cannot drop what capture "%s" of table %s needs', ended.name, dropped.table_name),
+                DETAIL = 'The capture would end, and later rows would commit without events.',
+                HINT = format('Before this command, run SELECT outbox.uncapture(%L, %L); To keep getting events, '
+                              'call outbox.capture() after it, in the same transaction.',
+                              dropped.table_name, ended.name);
+        END IF;
+
+        IF TG_TAG = 'DROP TABLE' AND EXISTS (
+            SELECT FROM pg_trigger own JOIN outbox.adoptions a ON a."table" = own.tgrelid AND a.function = own.tgfoid
+            WHERE own.oid = dropped.objid
+              AND NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgfoid = own.tgfoid AND t.oid <> ALL (triggers)))
+        THEN
+            RAISE dependent_objects_still_exist USING
+                MESSAGE = format('cannot drop table %s because it is adopted', dropped.table_name),
+                DETAIL = 'The rows of a table that takes its place would not be forwarded.',
+                HINT = format('Before this command, run SELECT outbox.unadopt(%L); To keep getting events, '
+                              'call outbox.adopt() after it, in the same transaction.', dropped.table_name);
+        END IF;
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.refuse_drop() IS
+'event trigger: refuses a command that would end a capture or an adoption as a side effect';
+CREATE EVENT TRIGGER outbox_refuse_drop ON sql_drop EXECUTE FUNCTION outbox.refuse_drop();
+-- Migration tools set session_replication_role to turn foreign keys off.
+ALTER EVENT TRIGGER outbox_refuse_drop ENABLE ALWAYS;
+COMMENT ON EVENT TRIGGER outbox_refuse_drop IS 'refuses to drop a captured or adopted table';
+
+-- outbox.adopt() and outbox.unadopt() are the same in both editions, and only the kit's have work to do here.
+CREATE FUNCTION outbox.protect_table(target regclass) RETURNS void LANGUAGE sql AS '';
+COMMENT ON FUNCTION outbox.protect_table(regclass) IS 'does nothing, because an event trigger protects all tables';
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'protect_table', NULL, '2.0.0');

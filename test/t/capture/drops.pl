@@ -1,0 +1,194 @@
+# A migration cannot drop a captured or adopted table until it has ended the capture or the adoption, in both editions.
+# Commands that tear a database down still pass, and a dump restores with --clean.
+
+use strict;
+use warnings;
+
+use OutboxDocs;
+use OutboxSource;
+use OutboxTest;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+my $COLUMNS = '(id int PRIMARY KEY, total int)';
+my %CALLS = (
+	uncapture => q{SELECT outbox.capture('app."T"', 'order')},
+	unadopt => q{SELECT outbox.adopt('app."T"', aggregate_type => '''order''', aggregate_id => 'id',
+		event_type => '''placed''', payload => 'total::text', backlog => 'false')});
+my $DROP = 'DROP TABLE app."T"';
+my $CREATE = qq{CREATE TABLE app."T" $COLUMNS};
+my $PARTITIONED = qq{$CREATE PARTITION BY LIST (id); CREATE TABLE app.first PARTITION OF app."T" FOR VALUES IN (0);
+	CREATE TABLE app.rest PARTITION OF app."T" DEFAULT};
+my $RENAME = qq{ALTER TABLE app."T" RENAME TO former; $CREATE};
+my $REFUSED = qr/ERROR: +2BP01:/;
+
+my $node = new_cluster('main', extra => "outbox.workers = 0\nclient_min_messages = error");
+my ($db, $row);
+
+# Runs SQL in one transaction, and returns its error.
+sub migrate
+{
+	my ($sql, $role) = @_;
+
+	return ($node->psql($db, "\\set VERBOSITY verbose\nBEGIN; $sql; COMMIT", extra_params => [ '-U', $role // 'app' ]))[2];
+}
+
+sub fresh { return source_sql($node, 'app', join('; ', 'DROP SCHEMA IF EXISTS app CASCADE; CREATE SCHEMA app', @_), $db) }
+
+sub events_of_a_row
+{
+	$row++;
+	$node->safe_psql($db, qq{INSERT INTO app."T" VALUES ($row, 1)});
+	return $node->safe_psql($db, "SELECT count(*) FROM outbox.events WHERE aggregate_id = '$row'");
+}
+
+# The extension's hint has the statement. With the kit, PostgreSQL names a function, whose name tells the call.
+sub remedy_in
+{
+	my ($error) = @_;
+
+	return $1 if $error =~ /^HINT: .*?(SELECT .*?);/m;
+	return "SELECT outbox.$1('$2')" if $error =~ /function \S*outbox_(\w+)_before_drop\((.*?)\) depends/;
+	return 'no remedy';
+}
+
+sub check_refusals
+{
+	my ($ending, $call) = @_;
+	my $where = "$db, $ending";
+
+	foreach my $case (
+		[ 'drop and create', $CREATE, 'SELECT', "$DROP; $CREATE" ],
+		[ 'swap and drop', $CREATE, $RENAME, 'DROP TABLE app.former' ],
+		[ 'drop a partitioned table', $PARTITIONED, 'SELECT', "$DROP; $CREATE" ])
+	{
+		my ($name, $create, $before, $drop) = @$case;
+
+		fresh($create, $call);
+		my $error = migrate("$before; $drop");
+
+		like($error, $REFUSED, "$where: $name is refused");
+		is(events_of_a_row(), 1, '... and a row still has its event');
+		is(migrate(join('; ', $before, remedy_in($error), $drop, $call)), '', '... the remedy lets it pass');
+		is(events_of_a_row(), 1, '... and a row of the new table has its event');
+	}
+	is(migrate("SELECT outbox.$ending('app.\"T\"'); $DROP; DROP SCHEMA app"), '', "$where: nothing stays behind");
+	return;
+}
+
+sub check_ordinary_work
+{
+	my ($ending, $call) = @_;
+	my $where = "$db, $ending";
+
+	fresh($PARTITIONED, $call);
+	is(migrate('DROP TABLE app.first'), '', "$where: a partition can be dropped");
+	is(migrate('ALTER TABLE app."T" ADD note text DEFAULT random(); ALTER TABLE app."T" RENAME note TO remark;
+		ALTER TABLE app."T" ALTER total TYPE bigint; ALTER TABLE app."T" DROP remark CASCADE'),
+		'', '... and a column added, renamed, retyped and dropped');
+	is(migrate("CREATE TEMP TABLE t $COLUMNS; DROP TABLE t; CREATE TABLE app.plain (); DROP TABLE app.plain"),
+		'', '... and other tables dropped');
+	is(events_of_a_row(), 1, '... after which a row has its event');
+	is(migrate('ALTER TABLE app."T" DETACH PARTITION app.rest; DROP TABLE app.rest'), '', '... a detached one too');
+	is(migrate('DROP SCHEMA app CASCADE'), '', "$where: DROP SCHEMA passes");
+	fresh($CREATE, $call);
+	is(migrate('DROP OWNED BY app; ROLLBACK', 'postgres'), '', "$where: DROP OWNED passes");
+	return;
+}
+
+sub check_restores
+{
+	my ($ending, $call) = @_;
+	my $dump = PostgreSQL::Test::Utils::tempdir() . '/dump';
+
+	foreach my $options ([], ['--if-exists'])
+	{
+		fresh($CREATE, $call);
+		system_or_bail('pg_dump', '-Fc', '-f', $dump, '-d', $node->connstr($db));
+		my (undef, $errors) = run_command([ 'pg_restore', '--clean', @$options, '-d', $node->connstr($db), $dump ]);
+
+		is($errors, '', "$db, $ending: a dump restores with --clean @$options");
+		is(events_of_a_row(), 1, '... a row has its event');
+		like(migrate($DROP), $REFUSED, '... and the table is protected again');
+	}
+	return;
+}
+
+sub check_cascades
+{
+	my $positive = 'CREATE FUNCTION app.positive(int) RETURNS boolean RETURN $1 > 0';
+	my $large = q{SELECT outbox.capture('app."T"', 'order', name => 'large', insert_event => 'large',
+		condition => 'app.positive(NEW.total)')};
+
+	foreach my $drop ('ALTER TABLE app."T" DROP total CASCADE', 'DROP FUNCTION app.positive CASCADE')
+	{
+		fresh($CREATE, $positive, $CALLS{uncapture}, $large);
+		my $error = migrate($drop);
+
+		like($error, $REFUSED, "$drop is refused under a condition");
+		is(migrate(remedy_in($error) . "; $drop"), '', '... until the remedy');
+		is($node->safe_psql($db, 'SELECT name FROM outbox.captures'), 'main', '... which ends only that capture');
+	}
+	foreach my $call (sort values %CALLS)
+	{
+		fresh($CREATE, $call);
+		like(migrate("$DROP CASCADE"), $REFUSED, 'DROP TABLE is refused with CASCADE');
+		like(migrate("DO \$\$ BEGIN $DROP; END \$\$"), $REFUSED, '... in a DO block');
+		like(migrate("SET session_replication_role = replica; $DROP", 'postgres'), $REFUSED, '... and as a replica');
+		is(migrate("SET outbox.allow_reset = on; $DROP", 'postgres'), '', '... but not in a test database');
+		fresh($CREATE);
+		like(migrate("$call; $DROP"), $REFUSED, '... and in the transaction of the call');
+	}
+	return;
+}
+
+sub check_old_snapshot
+{
+	my $session = $node->background_psql($db, on_error_stop => 0);
+
+	fresh($CREATE);
+	$session->query_safe('BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT');
+	migrate($CALLS{uncapture});
+	$session->query("$DROP; COMMIT");
+	$session->quit;
+	is(events_of_a_row(), 1, 'a transaction that is older than the capture cannot drop the table');
+	return;
+}
+
+sub check_kit
+{
+	my ($teardown) = grep { /uncapture/ } map { $_->{text} } blocks('docs/testing.md');
+
+	foreach my $call (sort values %CALLS)
+	{
+		fresh($CREATE, $call, "$DROP CASCADE", $CREATE);
+		like($node->safe_psql($db, 'SELECT detail FROM outbox.health()'), qr/app."T"/,
+			'the kit cannot refuse CASCADE, but health() names the new table');
+	}
+	fresh($CREATE, values %CALLS, q{SELECT outbox.capture('app."T"', 'order', name => 'second')},
+		q{SELECT outbox.uncapture('app."T"'), outbox.unadopt('app."T"')});
+	like(migrate($DROP), $REFUSED, 'a second capture keeps the table protected');
+	is(migrate("$CALLS{unadopt}; " . ($teardown // 'SELECT') . "; $DROP"), '', "the manual's teardown ends all");
+	return;
+}
+
+add_source($node);
+foreach my $edition (qw(postgres shop))
+{
+	$db = $edition;
+	foreach my $ending (sort keys %CALLS)
+	{
+		$node->safe_psql($db, "SELECT outbox.grant_producer('app'); GRANT CREATE ON DATABASE $db TO app");
+		$_->($ending, $CALLS{$ending}) foreach \&check_refusals, \&check_ordinary_work, \&check_restores;
+	}
+}
+check_kit();
+
+$db = 'postgres';
+check_cascades();
+check_old_snapshot();
+fresh($CREATE, values %CALLS);
+is(migrate("DROP EXTENSION outbox CASCADE; $DROP", 'postgres'), '', 'DROP EXTENSION passes');
+
+check_no_crash($node);
+done_testing();

@@ -1,0 +1,105 @@
+# The update of either edition names each capture whose writes can now fail, and fails no write that passed before.
+# Tables that were captured or adopted before it cannot be dropped afterwards.
+
+use strict;
+use warnings;
+
+use OutboxRelease;
+use OutboxSource;
+use OutboxTest;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+my $install = release_install('1.8.0');
+my $node = new_cluster('main', install_path => $install->{path}, extra => 'outbox.workers = 0');
+
+sub messages
+{
+	my ($db, $role, $sql) = @_;
+
+	return ($node->psql($db, $sql, extra_params => [ '-U', $role ]))[2];
+}
+
+sub tables_with
+{
+	my ($messages, $words) = @_;
+
+	return join(' ', sort $messages =~ /WARNING: .* table public\.(\w+) .*$words/g);
+}
+
+sub on_drift
+{
+	return $node->safe_psql('postgres',
+		q{SELECT string_agg(captured::text, ' ' ORDER BY captured::text) FROM outbox.captures WHERE on_drift = 'error'});
+}
+
+sub hint_for
+{
+	my ($messages, $table) = @_;
+
+	return ($messages =~ /^HINT: .*?(SELECT [^;]*'public\.$table'[^;]*);/m)[0] // 'no hint';
+}
+
+add_source($node, kit => 0);
+source_sql($node, 'owner', release_kit('1.8.0'));
+foreach my $db (qw(postgres shop))
+{
+	$node->safe_psql($db, "SELECT outbox.grant_producer('$_'); GRANT CREATE ON SCHEMA public TO $_")
+	  foreach $db eq 'shop' ? 'app' : qw(app owner);
+	source_sql($node, $_ eq 'foreign_owned' ? 'app' : 'owner',
+		"CREATE TABLE $_ (id int PRIMARY KEY, v int); SELECT outbox.capture('$_')", $db)
+	  foreach qw(plain busy drifted foreign_owned);
+	source_sql($node, 'owner', q{
+		CREATE TABLE messages (id uuid, aggregatetype text, aggregateid text, type text, payload jsonb);
+		SELECT outbox.adopt('messages', 'debezium');
+		ALTER TABLE drifted DROP id, ADD number serial PRIMARY KEY;
+		INSERT INTO drifted (v) VALUES (1)}, $db);
+}
+$node->safe_psql('postgres', q{CREATE TABLE strict (id int PRIMARY KEY);
+	SELECT outbox.capture('strict', on_drift => 'error')});
+install_current($install);
+$node->restart;
+
+# --- the extension
+
+my $writer = $node->background_psql('postgres');
+
+$writer->query_safe('BEGIN; LOCK TABLE busy IN ROW EXCLUSIVE MODE');
+my $said = messages('postgres', 'postgres', 'ALTER EXTENSION outbox UPDATE');
+
+$writer->query_safe('INSERT INTO busy VALUES (1); COMMIT');
+$writer->quit;
+is(on_drift(), 'foreign_owned plain strict', 'the update moves captures to on_drift => error');
+is(tables_with($said, 'now has'), 'foreign_owned plain', '... and names each that it has changed');
+is(tables_with($said, 'keeps'), 'busy drifted', '... and each that it has left, as in use or lacking a column');
+unlike(messages('postgres', 'owner', 'INSERT INTO drifted (v) VALUES (2)'), qr/ERROR/, '... whose writes go on');
+is(messages('postgres', 'postgres', hint_for($said, $_)), '', "the hint for $_ runs") foreach qw(busy foreign_owned);
+is(on_drift(), 'busy plain strict', '... and one finishes the move, while the other takes it back');
+like(messages('postgres', 'owner', 'ALTER TABLE plain DROP id; INSERT INTO plain VALUES (1)'),
+	qr/ERROR: .* is not what outbox.capture\(\) was told/, 'a write without its key now fails');
+like(messages('postgres', 'owner', "DROP TABLE $_"), qr/ERROR: .*cannot drop/, "$_ cannot be dropped")
+  foreach qw(busy messages);
+
+# --- the kit
+
+my $kit = slurp_file(kit_file());
+
+like(messages('shop', 'owner', $kit), qr/ERROR: .*DETAIL: .*public.drifted.*HINT: .*outbox.capture\(\)/s,
+	"the kit's update is refused while it would make writes fail");
+source_sql($node, 'owner', q{SELECT outbox.capture('drifted')});
+$said = messages('shop', 'owner', $kit);
+is(tables_with($said, 'now fails'), 'busy drifted foreign_owned plain', 'after the remedy, it names each capture');
+like($node->safe_psql('shop', 'SELECT detail FROM outbox.health()'), qr/public.drifted: changes were missed/,
+	'health() remembers the earlier gap');
+source_sql($node, 'owner', q{CALL outbox.backfill('drifted')});
+unlike($node->safe_psql('shop', 'SELECT detail FROM outbox.health()'), qr/missed/, '... until a backfill');
+like(messages('shop', 'owner', 'ALTER TABLE plain RENAME id TO k; INSERT INTO plain VALUES (1)'),
+	qr/ERROR: .* cannot make/, 'a write without its key now fails');
+is(tables_with($said, 'can still be dropped'), 'foreign_owned', "the update names another role's table");
+source_sql($node, 'app', hint_for($said, 'foreign_owned'));
+like(messages('shop', 'postgres', "DROP TABLE $_"), qr/ERROR: .*cannot drop/, "$_ cannot be dropped")
+  foreach qw(busy messages foreign_owned);
+is(messages('shop', 'owner', $kit), '', 'another run of the kit says nothing');
+
+check_no_crash($node);
+done_testing();
