@@ -3434,6 +3434,43 @@ BEGIN
             THEN '{subscription_stopped, queue_unattended, subscription_failing}'
     END;
 END $$;
+CREATE OR REPLACE FUNCTION outbox.judge_findings(findings jsonb)
+RETURNS TABLE (verdict text, reason text, detail text, remedy text)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        WITH judged AS (
+            SELECT j.*, outbox.causes_of(j.reason) AS causes,
+                   substring(j.detail FROM '^(?:subscription|queue) ([^ ]*[^ :])') AS subscription,
+                   -- The detail of invalid_setting ends with the work that it stops, in these words.
+                   CASE WHEN j.reason = 'retention_held_up' THEN 'removal'
+                        WHEN j.reason = 'replay_stopped' THEN 'replays'
+                        WHEN starts_with(j.reason, 'subscription_') THEN 'subscriptions'
+                        ELSE 'publishing' END AS work
+            FROM jsonb_to_recordset(findings) f (reason text, detail text, remedy text),
+                 outbox.judge_finding(f.reason, f.detail, f.remedy) j
+        )
+        SELECT j.verdict, j.reason, j.detail, coalesce(cause.remedy, j.remedy)
+        FROM judged j
+        LEFT JOIN LATERAL (
+            SELECT format(CASE WHEN j.reason = 'max_pending_reached'
+                                   THEN 'Raise outbox.max_pending, or resolve %s. %s'
+                               WHEN j.reason = 'too_many_waiting'
+                                   THEN 'Raise outbox.max_waiting_aggregates, or resolve %s. %s'
+                               -- Their own remedies end a session, which may be one that waits for the standby.
+                               WHEN j.causes = '{standby_absent}'
+                                   THEN 'Resolve %s first, and then ask again. %s'
+                               ELSE 'Resolve %s first. %s If this finding remains: %s' END,
+                          c.reason, c.remedy, j.remedy) AS remedy
+            FROM judged c
+            WHERE c.reason = ANY (j.causes) AND (c.subscription IS NULL OR c.subscription = j.subscription)
+              AND (c.reason <> 'invalid_setting' OR split_part(c.detail, '; stopped: ', -1) ~ j.work)
+            ORDER BY array_position(j.causes, c.reason), c.detail
+            LIMIT 1
+        ) cause ON true
+        -- A source shows only its sidecar's first finding, and a blocked aggregate must not hide an outage there.
+        ORDER BY j.verdict, j.reason = 'aggregates_blocked', j.reason, j.detail;
+END $$;
 
 -- ---- sql/install/monitor/health.sql
 

@@ -77,7 +77,8 @@ BEGIN
             ORDER BY array_position(j.causes, c.reason), c.detail
             LIMIT 1
         ) cause ON true
-        ORDER BY j.verdict, j.reason, j.detail;
+        -- A source shows only its sidecar's first finding, and a blocked aggregate must not hide an outage there.
+        ORDER BY j.verdict, j.reason = 'aggregates_blocked', j.reason, j.detail;
 END $$;
 COMMENT ON FUNCTION outbox.judge_findings(jsonb) IS
 'part of outbox.health(): completes and sorts the findings, and gives each consequence the remedy of its cause';

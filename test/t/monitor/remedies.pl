@@ -77,6 +77,13 @@ like(remedy_beside($_, 'invalid_setting', 'x; stopped: removal, publishing, repl
 	qr/^Resolve invalid_setting.*Its own/, "$_ keeps its remedy after that of a cause")
   foreach qw(subscription_stopped events_retried retention_held_up replay_stopped);
 
+like(remedy_beside('backlog_late', 'aggregates_blocked', 'x'), qr/^Resolve aggregates_blocked/,
+	'the events of a blocked aggregate become late');
+is( sql(q{
+		SELECT string_agg(reason, ' ') FROM outbox.judge_findings(
+			'[{"reason": "aggregates_blocked"}, {"reason": "dead_letters"}, {"reason": "not_connected"}]')}),
+	'not_connected aggregates_blocked dead_letters', 'an outage comes before a blocked aggregate');
+
 # --- events
 sql(q{SELECT outbox.pause('it''s; odd', 'outbox.>')});
 cure('paused');
