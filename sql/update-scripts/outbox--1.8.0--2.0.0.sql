@@ -177,6 +177,82 @@ CREATE OR REPLACE FUNCTION outbox.identify() RETURNS void LANGUAGE sql VOLATILE 
     WHERE d.datname = current_database();
 $$;
 CALL outbox.fix_settings('outbox.not_armed_because');
+CREATE OR REPLACE FUNCTION outbox.arm() RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    reason text;
+    writer name;
+    item record;
+    highest bigint;
+    keys bigint[];
+    archives text;
+BEGIN
+    -- Waits for those who are just loading something.
+    LOCK TABLE outbox.identity IN SHARE ROW EXCLUSIVE MODE;
+    reason := outbox.not_armed_because();
+    IF reason IS NULL THEN
+        RETURN false;
+    END IF;
+    SELECT s.subname INTO writer FROM pg_subscription_rel r JOIN pg_subscription s ON s.oid = r.srsubid JOIN pg_class c ON c.oid = r.srrelid
+    WHERE s.subenabled AND c.relnamespace = 'outbox'::regnamespace AND c.relname ~ '^log_[0-7]$' LIMIT 1;
+    IF FOUND THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = format('subscription "%s" writes into the log', writer),
+            DETAIL = 'Replicated events would be published by both databases, or missed here.',
+            HINT = format('ALTER SUBSCRIPTION %I DISABLE, or drop it, once the other database has stopped publishing.', writer);
+    END IF;
+    -- Numbers that are in use: sequences aren't replicated.
+    FOR item IN
+        SELECT s.oid::regclass AS sequence, t.oid::regclass AS "table", a.attname AS "column"
+        FROM pg_class s JOIN pg_depend d ON d.classid = 'pg_class'::regclass AND d.objid = s.oid AND d.refclassid = 'pg_class'::regclass AND d.deptype = 'i'
+        JOIN pg_class t ON t.oid = d.refobjid JOIN pg_attribute a ON a.attrelid = t.oid AND a.attnum = d.refobjsubid
+        WHERE s.relkind = 'S' AND s.relnamespace = 'outbox'::regnamespace
+        UNION ALL SELECT 'outbox.position'::regclass, 'outbox.log'::regclass, 'position'
+        UNION ALL SELECT 'outbox.parked_message_id_seq'::regclass, 'outbox.queued_message'::regclass, 'id'
+    LOOP
+        EXECUTE format('SELECT max(%I) FROM %s', item."column", item."table") INTO highest;
+        CONTINUE WHEN highest <= coalesce(pg_sequence_last_value(item.sequence), 0) IS NOT FALSE;
+        EXECUTE format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE', item."table");
+        PERFORM setval(item.sequence, greatest(highest, pg_sequence_last_value(item.sequence)));
+    END LOOP;
+    -- A data-only restore disables all triggers, and then enables them in another way.
+    FOR item IN SELECT g.tgrelid::regclass AS "table", g.tgname FROM pg_trigger g JOIN pg_class c ON c.oid = g.tgrelid
+        WHERE c.relnamespace = 'outbox'::regnamespace AND g.tgname IN ('outbox_loaded', 'outbox_replicated', 'outbox_changed', 'outbox_kept') AND g.tgenabled <> 'A'
+    LOOP
+        EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', item."table", item.tgname);
+    END LOOP;
+    -- A dump of an earlier version has no grants on what is new.
+    PERFORM outbox.grant_new(coalesce(i.version, '1.0.0')) FROM outbox.identity i
+    WHERE i.database <> 0 AND i.version IS DISTINCT FROM (SELECT e.extversion FROM pg_extension e WHERE e.extname = 'outbox');
+    -- In a dump of version 1, subscriptions have the default of that version.
+    PERFORM outbox.replace_default_skip() FROM outbox.identity i
+    WHERE i.database <> 0 AND starts_with(coalesce(i.version, '1.0.0'), '1.') LIMIT 1;
+    UPDATE outbox.replay_job SET state = 'stopped', last_error = 'begun in the database that this one is a copy of'
+    WHERE state IN ('queued', 'running');
+    -- The first row generates the ids. A key of its own lets outbox.erase() tell this copy's events from its siblings'.
+    WITH inherited AS (DELETE FROM outbox.id_key WHERE true RETURNING key)
+    SELECT array_agg(i.key) INTO keys FROM inherited i;
+    INSERT INTO outbox.id_key
+    SELECT unnest((1 + ('x' || left(replace(gen_random_uuid()::text, '-', ''), 11))::bit(44)::bigint) || keys);
+    -- The next event lets the sequence of positions jump.
+    PERFORM setval('outbox.origin', 0);
+    PERFORM outbox.branch_lineage();
+    PERFORM outbox.identify(), outbox.tell_armed();
+    -- An operator may not see the values.
+    SELECT string_agg(s, ' and ') INTO archives
+    FROM unnest('{outbox.archive_directory, outbox.archive_url}'::text[]) s WHERE current_setting(s, true) <> '';
+    IF archives IS NOT NULL THEN
+        RAISE NOTICE USING MESSAGE = format('this database will archive its events to %s', archives),
+            DETAIL = 'If the original has the same archive, its replays can include the events of this copy.',
+            HINT = 'For a test copy, have a superuser empty outbox.archive_directory and outbox.archive_url.';
+    END IF;
+    IF EXISTS (SELECT FROM outbox.bridge_source) THEN
+        RAISE NOTICE USING MESSAGE = 'this database will be a sidecar of the same source as its original',
+            DETAIL = 'If the original stops, this copy publishes the source''s events instead.',
+            HINT = 'For a test copy, have a superuser call outbox.unbridge().';
+    END IF;
+    RAISE LOG USING MESSAGE = format('outbox is armed in database "%s", by "%s"', current_database(), session_user),
+        DETAIL = format('It was not armed before, because %s.', reason);
+    RETURN true;
+END $$;
 COMMENT ON FUNCTION outbox.disarm(text) IS
 'marks this database as a copy, which publishes nothing until outbox.arm(). Use it in a disk snapshot, or in an original that is being replaced.
 Events that were already sent are not recalled. The call is logged, and returns false if the database was already disarmed';
@@ -2639,6 +2715,11 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.replace_default_skip() IS
 'part of the update and of outbox.arm(): gives park to the subscriptions of a version whose default was skip';
+
+-- ---- sql/update/2.0.0/poison_policies.sql
+
+-- Subscriptions keep their order by default.
+SELECT outbox.replace_default_skip();
 
 -- ---- sql/install/consume/take_over.sql
 

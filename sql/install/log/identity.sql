@@ -108,6 +108,9 @@ BEGIN
     -- A dump of an earlier version has no grants on what is new.
     PERFORM outbox.grant_new(coalesce(i.version, '1.0.0')) FROM outbox.identity i
     WHERE i.database <> 0 AND i.version IS DISTINCT FROM (SELECT e.extversion FROM pg_extension e WHERE e.extname = 'outbox');
+    -- In a dump of version 1, subscriptions have the default of that version.
+    PERFORM outbox.replace_default_skip() FROM outbox.identity i
+    WHERE i.database <> 0 AND starts_with(coalesce(i.version, '1.0.0'), '1.') LIMIT 1;
     UPDATE outbox.replay_job SET state = 'stopped', last_error = 'begun in the database that this one is a copy of'
     WHERE state IN ('queued', 'running');
     -- The first row generates the ids. A key of its own lets outbox.erase() tell this copy's events from its siblings'.

@@ -96,6 +96,7 @@ SQL
 }
 
 # A query for what users have stored, by the columns that the release has.
+# policies_of_release.pl shows what becomes of a subscription's policy, whose change raises its revision.
 # In a restore, CREATE EXTENSION adds a row of its own to outbox.lineage.
 sub stored_query
 {
@@ -104,7 +105,8 @@ sub stored_query
 
 	return sql_in($db, <<'SQL') =~ s/outbox\.lineage\K/ WHERE named_at < '$now'/r;
 SELECT string_agg(format('SELECT %L, count(*), md5(string_agg(t::text, '','' ORDER BY t::text)) FROM (SELECT %s FROM outbox.%I) t', c.relname,
-	(SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0), c.relname), ' UNION ALL ') || ' ORDER BY 1'
+	(SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0
+		AND (c.relname, attname) NOT IN (('subscription', 'poison_policy'), ('subscription', 'revision'), ('parked_message', 'holds'))), c.relname), ' UNION ALL ') || ' ORDER BY 1'
 FROM pg_class c JOIN pg_extension e ON c.oid = ANY (e.extconfig) OR c.oid = ANY ('{outbox.events, outbox.captures, outbox.guards}'::regclass[])
 WHERE e.extname = 'outbox' AND c.relkind <> 'S' AND c.relname !~ '^(identity|id_key|watermark|ring|ledger_.|subscription_position|stream_mark|(capture|guard)_settings)$'
 SQL
