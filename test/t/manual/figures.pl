@@ -14,7 +14,7 @@ my $readme = page_text('README.md');
 
 like($readme, qr/^#.*replaces.*\n.*shared_preload_libraries = /m, 'the install warns before it replaces the libraries');
 like($readme, qr/`--schema-only`[^.]* at once/, 'a restore without data needs no arm()');
-like($readme, qr/dead letter.*\s+.*later events.*overtake/, 'later events overtake a dead letter');
+like($readme, qr/dead letter.*\s+.*later events.*wait/, 'later events wait for a dead letter');
 like($readme, qr/other relays.* in Node/, 'the other relays are in Node');
 
 my %changes = page_text('CHANGELOG.md') =~ /^## ([\d.]+),[^\n]*(.*?)(?=^## |\z)/msg;
