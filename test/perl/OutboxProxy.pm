@@ -38,7 +38,8 @@ use constant BUFFER => 1 << 20;
 my $owner = $$;
 my @proxies;
 
-# Options: target (a port), target_host (default 127.0.0.1), delay_ms (for mode "delay").
+# Options: target (a port), target_host (default 127.0.0.1), delay_ms (for mode "delay"),
+# edit (a function that gets each piece of the server's bytes, and returns what the client gets instead).
 sub start
 {
 	my ($class, %opt) = @_;
@@ -196,6 +197,7 @@ sub _read
 		$pair->{lost} = 1;
 		return;
 	}
+	$bytes = $proxy->{edit}->($bytes) if $proxy->{edit} && $side eq 'server';
 	push @{ $other->{queue} }, [ time() + ($proxy->{mode} eq 'delay' ? $proxy->{delay_ms} / 1000 : 0), $bytes ];
 	$other->{bytes} += length($bytes);
 	return;

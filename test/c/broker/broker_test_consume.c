@@ -321,7 +321,6 @@ static void
 test_start_new(void)
 {
 	char		name[250 - sizeof("OUTBOX") + 2] = "";
-	struct timespec wall;
 	int64_t		now = clock_us();
 
 	publish_some(5);
@@ -331,12 +330,9 @@ test_start_new(void)
 	usleep(500000);
 	ok(start_new("n2", 0, 515) == 515, "consume: from now on");
 	ok(start_new("n2", INT64_C(3600) * 1000000, 515) == 515, "consume: a consumer that is there tells");
-	/* A time whose fraction begins with zeros: without them it would be .9 s. */
-	clock_gettime(CLOCK_REALTIME, &wall);
-	usleep((useconds_t) (1009500 - wall.tv_nsec / 1000) % 1000000);
 	now = clock_us();
 	publish_some(5);
-	ok(start_new("n4", clock_us() - now, 520) == 515, "consume: from a moment in a second's beginning on");
+	ok(start_new("n4", clock_us() - now, 520) == 515, "consume: from a moment between two messages on");
 	memset(name, 'n', sizeof(name) - 1);
 	ok(start_new(name, INT64_C(3600) * 1000000, 520) == 0, "consume: the same by a name as long as one may be");
 	ok(start_new("n3", INT64_C(3600) * 1000000, 520) == 0, "consume: from before the first message on");

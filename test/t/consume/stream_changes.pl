@@ -102,6 +102,21 @@ foreach my $program (undef, $ENV{NEWER_NATS_SERVER} || ())
 		'the first new message has the header "Status: 503"');
 	restored_case($nats, sub { publish('s.later', 's.later'); leave_probe($nats) }, 'a probe was left behind');
 
+	$nats->api('STREAM.CREATE.S', '{"name": "S", "subjects": ["s.>"]}');
+	publish(('s.kept') x 10);
+	back_up($nats);
+	publish(('s.lost') x 80);
+	subscribe();
+	shows('position = 90', 'many messages are handled after a backup');
+	pause();
+	restore($nats);
+	publish(('s.later') x 90);
+	$nats->api('STREAM.MSG.DELETE.S', '{"seq": 12}');
+	resume();
+	shows('position = 100 AND doubts = 1', 'a restore is noticed, although one of the new messages is erased');
+	is(subjects(), join(' ', ('kept') x 10, ('lost') x 80, ('later') x 89), 'and all others are handled once');
+	end_case();
+
 	# An old server cannot tell where a time falls if the messages after it are deleted.
 	begin_case('"retention": "limits"');
 	publish(('s.old') x 5);
