@@ -393,7 +393,8 @@ check_health() {
 		-c "SELECT concat_ws(': ', verdict, reason, detail) || coalesce(E'\\n  ' || remedy, '') FROM outbox.health()") ||
 		die "no sidecar answers in $data; check --data, and run this as its owner or as root"
 	printf '%s\n' "$rows"
-	[[ $rows == ok* || $rows == warning* ]]
+	# Another sidecar would not free a blocked aggregate. All other critical findings come before that one.
+	[[ $rows == ok* || $rows == warning* || $rows == 'critical: aggregates_blocked:'* ]]
 }
 
 # ---------------------------------------------------------------------- run

@@ -83,6 +83,12 @@ $nats->restart;
 ok(arrives(1, 'OUTBOX'), 'the event arrives when both are back');
 ok(wait_until(60, sub { sidecar_check($data) =~ /^0 / }), '--check passes');
 like((run_command(\@top))[0], qr/^Source last contact \d/m, 'outbox-top shows the contact');
+$nats->tool('update', 'OUTBOX', '--max-msg-size', 2000);
+source_sql($source, 'app', q{SELECT outbox.enqueue_text('file', '1', 'large', repeat('x', 3000))});
+wait_until(60, sub { sidecar_check($data) =~ /aggregates_blocked/ });
+like(sidecar_check($data), qr/^0 .*aggregate file 1 waits/s, '--check names a blocked aggregate, and still passes');
+sidecar_sql($data, q{SELECT outbox.discard('too large', aggregate_type => 'file')});
+wait_until(60, sub { sidecar_check($data) =~ /^0 ok/ });
 is(sidecar_sql($data, 'SHOW listen_addresses'), '', 'it does not listen on the network');
 is(join(' ', map { sprintf('%o', (stat)[2] & oct('777')) } $data, "$data/pgpass", "$data/nats-login"), '700 600 600', 'its files are private');
 
