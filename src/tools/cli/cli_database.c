@@ -64,8 +64,10 @@ CliDatabase *
 cli_database_connect(const char *conninfo, char error[OUTBOX_SOURCE_TEXT_SIZE])
 {
 	static CliDatabase database;
+	const char *keywords[] = {"dbname", NULL};
+	const char *values[] = {conninfo, NULL};
 
-	database.connection = PQconnectdb(conninfo);
+	database.connection = PQconnectdbParams(keywords, values, true);
 	if (PQstatus(database.connection) != CONNECTION_OK)
 	{
 		take_message("could not connect to the database", PQerrorMessage(database.connection), error);

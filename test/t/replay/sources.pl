@@ -76,6 +76,10 @@ sub dry
 
 my $survey = dry('');
 check_command('a database', 'a2', '--from-database', $conninfo);
+{
+	local @ENV{qw(PGHOST PGPORT)} = ($node->host, $node->port);
+	is((command('--from-database', $db))[0], 0, "a database's name is enough, as for psql");
+}
 my ($code, $out, $err) = command('--from-database', $conninfo, '--topic', 'outbox.x.>');
 is($code, 0, 'without a target the command only counts');
 like($out, qr/^event type +events +bytes.*^all +11 +\d+ +\d+ +\d+ +\S+Z +\S+Z$/ms, 'the events that match');
