@@ -62,6 +62,8 @@ begin(OutboxVerify *verify, OutboxDatabase *database, OutboxReplayJob *job)
 				 errhint("Wait for it to end. See outbox.replay_progress.")));
 	outbox_replay_lock(&order->batch_id);
 	verify->covers_loss = create_job(order);
+	outbox_spi_run("SELECT FROM outbox.bridge_saved", 0, NULL, NULL);
+	verify->is_sidecar = SPI_processed > 0;
 	if (!outbox_replay_begin_run(&order->batch_id, job))
 		elog(ERROR, "could not take up the job of a verify");
 	outbox_replay_end();

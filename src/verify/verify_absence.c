@@ -23,6 +23,7 @@ const VerifyMeaning outbox_verify_reasons[] = {
 	[VERIFY_NO_STREAM] = {VERIFY_MISSING, "the stream does not exist"},
 	[VERIFY_NOT_THERE] = {VERIFY_MISSING, "the stream does not have it, and its limits would have kept it"},
 	[VERIFY_NOT_DUE] = {VERIFY_MISSING, "the stream has lost its schedule; a repair sends it only after its not_before"},
+	[VERIFY_OVERTAKES] = {VERIFY_MISSING, "a repair leaves it out, because the stream has a later event with a lower ce-sequence; replay its aggregate"},
 	[VERIFY_NO_ROOM] = {VERIFY_MISSING, "it was not repaired, because the limits of its route's stream leave no room for it" REPLAY_HINT},
 	[VERIFY_REFUSED] = {VERIFY_MISSING, "its repair was refused: "},
 	[VERIFY_BY_AGE] = {VERIFY_EXPIRED, "it is older than max_age, or than its Nats-TTL"},

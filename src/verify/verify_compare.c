@@ -10,6 +10,7 @@
 #include "postgres.h"
 
 #include "access/xact.h"
+#include "utils/hsearch.h"
 #include "utils/memutils.h"
 #include "utils/snapmgr.h"
 
@@ -21,6 +22,14 @@
 #define SORT_BY_AGE(verify, descending) \
 	SORT(verify, VerifyEvent, descending, offsetof(VerifyEvent, latest), offsetof(VerifyEvent, aggregate), offsetof(VerifyEvent, position))
 
+/* An aggregate with events that the streams have only under the lower positions of an earlier sidecar. */
+typedef struct Renumbered
+{
+	int64 aggregate;
+	int64 lowest; /* of those positions */
+	int64 last; /* the position of the last such event in the log */
+} Renumbered;
+
 typedef struct Comparison
 {
 	OutboxVerify *verify;
@@ -30,6 +39,7 @@ typedef struct Comparison
 	VerifySort *present;
 	VerifySort *absent;
 	VerifySort *findings;
+	HTAB *renumbered;
 } Comparison;
 
 /* The copies of one event. */
@@ -39,6 +49,7 @@ typedef struct Copies
 	int64 second;
 	OutboxAmount through; /* of the first */
 	int64 likely; /* the sequence of a message that may be one more of those */
+	int64 position; /* the highest ce-sequence of any copy; 0: none has one */
 	bool doubtful; /* some message with its id is no proven copy */
 	bool scheduled;
 	bool replayed;
@@ -79,6 +90,8 @@ note_message(Copies *copies, const VerifyStream *streams, const VerifyMessage *m
 	/* A mirror copies the messages that wait for their time, but may never deliver them, even if it allows schedules once promoted. */
 	if (message->kind == OUTBOX_COPY_WAITING && (message->stream != event->stream || !streams[message->stream].scan.facts.allows_schedules))
 		return;
+	if (likeness == VERIFY_COPY)
+		copies->position = Max(copies->position, message->position);
 	if (likeness != VERIFY_COPY)
 	{
 		copies->doubtful = true;
@@ -112,6 +125,25 @@ find_copies(Comparison *comparison, const VerifyEvent *event)
 	return copies;
 }
 
+static void
+note_renumbered(Comparison *comparison, const VerifyEvent *event, int64 position)
+{
+	bool is_known;
+	Renumbered *entry = hash_search(comparison->renumbered, &event->aggregate, HASH_ENTER, &is_known);
+
+	entry->lowest = is_known ? Min(entry->lowest, position) : position;
+	entry->last = is_known ? Max(entry->last, event->position) : event->position;
+}
+
+/* Returns whether a consumer could take a copy of the event for newer than a later event of its aggregate. */
+static bool
+would_overtake(Comparison *comparison, const VerifyEvent *event)
+{
+	const Renumbered *entry = hash_search(comparison->renumbered, &event->aggregate, HASH_FIND, NULL);
+
+	return entry != NULL && entry->lowest < event->position && event->position < entry->last;
+}
+
 /* Replayed and scheduled messages are stored late on purpose, so they take no part in the check of the order. */
 static void
 match_event(Comparison *comparison, VerifyEvent *event)
@@ -121,6 +153,8 @@ match_event(Comparison *comparison, VerifyEvent *event)
 
 	event->sequence = copies.first;
 	event->bytes += OUTBOX_RECORD_BYTES(stream->scan.facts.in_memory);
+	if (copies.position != 0 && copies.position < event->position)
+		note_renumbered(comparison, event, copies.position);
 	if (copies.second != 0)
 		add_finding(comparison, event, VERIFY_TWICE, copies.second);
 	else if (copies.first != 0 && copies.likely != 0)
@@ -222,6 +256,8 @@ judge_absences(Comparison *comparison)
 	{
 		VerifyReason reason = outbox_verify_judge(&streams[event.stream], &streams[event.routed], &event);
 
+		if (outbox_verify_reasons[reason].kind == VERIFY_MISSING && would_overtake(comparison, &event))
+			reason = VERIFY_OVERTAKES;
 		if (event.sequence == 0)
 			add_finding(comparison, &event, reason, 0);
 	}
@@ -245,7 +281,7 @@ keep_findings(Comparison *comparison)
 			listed[kind]++;
 			verify->findings[verify->finding_count++] = finding;
 		}
-		if (verify->order->repair && kind == VERIFY_MISSING && finding.reason != VERIFY_NOT_DUE)
+		if (verify->order->repair && kind == VERIFY_MISSING && finding.reason != VERIFY_NOT_DUE && finding.reason != VERIFY_OVERTAKES)
 		{
 			BufFileWrite(verify->repairs, &finding, sizeof(finding));
 			verify->repair_count++;
@@ -259,8 +295,11 @@ void
 outbox_verify_compare(OutboxVerify *verify)
 {
 	Comparison comparison = {.verify = verify};
+	HASHCTL table = {.keysize = sizeof(int64), .entrysize = sizeof(Renumbered)};
 
 	StartTransactionCommand();
+	table.hcxt = CurrentMemoryContext;
+	comparison.renumbered = hash_create("outbox renumbered aggregates", 64, &table, HASH_ELEM | HASH_BLOBS | HASH_CONTEXT);
 	comparison.present = SORT(verify, VerifyEvent, true, offsetof(VerifyEvent, aggregate), offsetof(VerifyEvent, stream), offsetof(VerifyEvent, position));
 	comparison.absent = SORT_BY_AGE(verify, true);
 	comparison.findings = SORT(verify, VerifyFinding, false, offsetof(VerifyFinding, position));

@@ -98,6 +98,13 @@ note_message(const OutboxVerify *verify, VerifyEvent *event, OutboxRow *row)
 		message.data_len + event->size - row->payload_len;
 	if ((event->flags & VERIFY_ID_IS_GIVEN) != 0)
 		event->subject = (int64) outbox_sighting_hash(message.subject, strlen(message.subject));
+	if (verify->is_sidecar)
+	{
+		char time[64];
+
+		outbox_encode_time(row->occurred_at, time);
+		event->time = (int64) outbox_sighting_hash(time, strlen(time));
+	}
 	if (message.ttl != NULL)
 		(void) outbox_encode_read_ttl(message.ttl, &event->ttl);
 	free(block);
@@ -291,6 +298,7 @@ take_messages(OutboxVerify *verify, int index, Arrivals *arrivals)
 			.flags = outbox_verify_identity_flags(verify, seen),
 			.size = seen->size,
 			.subject = (int64) seen->subject,
+			.time = (int64) seen->time,
 			.through = seen->through,
 			.stored_at = seen->stored_at,
 		};

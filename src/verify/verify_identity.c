@@ -7,6 +7,9 @@
  * prove a copy then: our source and the position, the batch id of one of our replays,
  * or the subject and the time of the acknowledgement. Settings and clocks change, so
  * a difference in these proves nothing. Only position and size tell another event.
+ *
+ * Sidecars are the exception. Each one that reads an event gives it a new position,
+ * but the source has fixed its ce-time.
  */
 #include "postgres.h"
 
@@ -50,11 +53,23 @@ outbox_verify_identity_flags(const OutboxVerify *verify, const OutboxSighting *s
 	return (seen->structured ? VERIFY_IS_STRUCTURED : 0) | (seen->source == verify->source ? VERIFY_HAS_OUR_SOURCE : 0) | (has_our_batch ? VERIFY_HAS_OUR_BATCH : 0);
 }
 
+static bool
+has_other_position(const VerifyMessage *message, const VerifyEvent *event)
+{
+	return message->position != 0 && message->position != event->position;
+}
+
+static bool
+is_from_other_sidecar(const VerifyMessage *message, const VerifyEvent *event)
+{
+	return event->time != 0 && message->time == event->time && (message->flags & VERIFY_HAS_OUR_SOURCE) != 0;
+}
+
 /* An outside relay may send a payload in any form. */
 static bool
 is_another_event(const VerifyMessage *message, const VerifyEvent *event)
 {
-	if (message->position != 0 && message->position != event->position)
+	if (has_other_position(message, event) && !is_from_other_sidecar(message, event))
 		return true;
 	if (message->position == 0 && message->kind == OUTBOX_COPY_PUBLISHED && (event->flags & VERIFY_AFTER_RESET) != 0)
 		return true;
@@ -81,10 +96,12 @@ outbox_verify_likeness(const VerifyStream *stream, const VerifyMessage *message,
 	if (is_another_event(message, event))
 		return VERIFY_OTHER;
 	if ((event->flags & VERIFY_ID_IS_GIVEN) == 0 || (message->flags & VERIFY_HAS_OUR_BATCH) != 0 ||
-		(message->position != 0 && (message->flags & VERIFY_HAS_OUR_SOURCE) != 0))
+		(message->position == event->position && (message->flags & VERIFY_HAS_OUR_SOURCE) != 0))
 		return VERIFY_COPY;
 	/* The subject of a schedule consists of the id alone. */
 	if (message->kind != OUTBOX_COPY_WAITING && message->subject != event->subject)
 		return VERIFY_UNLIKELY;
+	if (has_other_position(message, event))
+		return VERIFY_COPY;
 	return message->kind != OUTBOX_COPY_REPLAYED && has_its_time(stream, message, event) ? VERIFY_COPY : VERIFY_LIKELY;
 }

@@ -59,6 +59,7 @@ typedef enum VerifyReason
 	VERIFY_NO_STREAM,
 	VERIFY_NOT_THERE,
 	VERIFY_NOT_DUE,
+	VERIFY_OVERTAKES,
 	VERIFY_NO_ROOM,
 	VERIFY_REFUSED,
 	VERIFY_BY_AGE,
@@ -120,6 +121,7 @@ typedef struct VerifyEvent
 	int64 latest;
 	int64 settled; /* when its acknowledgement was recorded */
 	int64 subject; /* the hash of the one that it would get now, if its id is given */
+	int64 time; /* on a sidecar, the hash of its ce-time; otherwise 0 */
 	int64 ttl; /* in seconds; 0: none; INT64_MAX: "never" */
 	int64 size; /* of its payload */
 	int64 bytes; /* that its message counts against max_bytes, at least */
@@ -139,6 +141,7 @@ typedef struct VerifyMessage
 	int64 flags;
 	int64 size;
 	int64 subject;
+	int64 time;
 	OutboxAmount through;
 	int64 stored_at; /* by the server's clock */
 } VerifyMessage;
@@ -214,6 +217,7 @@ struct OutboxVerify
 	const OutboxEnvelope *envelope;
 	VerifyStream *streams;
 	int stream_count;
+	bool is_sidecar; /* the database is or was one */
 	bool covers_loss; /* the run can end an alarm, so it also checks the events whose routes lead to a listed stream */
 	uint64 source; /* the hash of our ce-source */
 	pg_uuid_t *batches; /* the ids of this database's replays, sorted */

@@ -80,12 +80,14 @@ outbox_sighting_read(const char *block, size_t size, OutboxSighting *sighting)
 {
 	Span id = FIND(block, size, "Nats-Msg-Id");
 	Span source = FIND(block, size, "ce-source");
+	Span time = FIND(block, size, "ce-time");
 	Span prefix;
 
 	sighting->position = read_number(FIND(block, size, "ce-sequence"));
 	sighting->size = outbox_sighting_payload_size(block, size);
 	sighting->structured = find(block, size, "\r\nContent-Type: application/cloudevents+json").text != NULL;
 	sighting->source = outbox_sighting_hash(source.text, source.len);
+	sighting->time = outbox_sighting_hash(time.text, time.len);
 	sighting->kind = OUTBOX_COPY_RELEASED;
 	if (id.text == NULL)
 		return read_last_uuid(FIND(block, size, "Nats-Scheduler"), sighting->event_id);

@@ -39,6 +39,7 @@ typedef struct OutboxSighting
 	int64_t size; /* of its payload */
 	bool structured; /* the payload may be an envelope around the event's */
 	uint64_t source; /* the hash of ce-source */
+	uint64_t time; /* the hash of ce-time */
 	uint8_t batch_id[16]; /* of a replayed copy */
 	int64_t sequence; /* these four are for the caller to set */
 	OutboxAmount through; /* the stream's messages up to this one, and with it */
