@@ -46,6 +46,13 @@ static bool keeps_out = false;
 /* The command is ALTER DATABASE ... SET TABLESPACE, which keeps its lock through a commit of its own. */
 static bool is_moving = false;
 
+/* Whether the workers of outbox.verify() and outbox.erase() go too. Their calls then fail. */
+typedef enum Whom
+{
+	ALL_PROCESSES,
+	SPARE_CALLS
+} Whom;
+
 /* Adds a process to the list, unless it is this one, which may be a handler's. signal: 0, or what it is to get. */
 static void
 add_process(StringInfo list, const char *name, pg_atomic_uint32 *pid, int signal)
@@ -61,7 +68,7 @@ add_process(StringInfo list, const char *name, pg_atomic_uint32 *pid, int signal
 
 /* Returns a palloc'd list of the processes that are still there. Relays go by themselves, the others may be stopped anywhere. */
 static char *
-tell_processes(OutboxDatabase *database)
+tell_processes(OutboxDatabase *database, Whom whom)
 {
 	StringInfoData list;
 
@@ -71,24 +78,35 @@ tell_processes(OutboxDatabase *database)
 	add_process(&list, "cleaner", &database->cleaning->cleaner_pid, SIGTERM);
 	add_process(&list, "bridge", &database->consumers->bridge_pid, SIGTERM);
 	for (int i = 0; i < OUTBOX_MAX_REPLAYERS; i++)
-		add_process(&list, "replay", &database->replayers->replayers[i].pid, SIGTERM);
+	{
+		OutboxReplayer *replayer = &database->replayers->replayers[i];
+
+		if (whom == ALL_PROCESSES || pg_atomic_read_u32(&replayer->has_caller) == 0)
+			add_process(&list, "replay", &replayer->pid, SIGTERM);
+	}
 	for (int i = 0; i < OUTBOX_SUBSCRIPTIONS; i++)
 		add_process(&list, "consumer", &database->consumers->subscriptions[i].pid, SIGTERM);
 	return list.data;
+}
+
+static char *
+dismiss(OutboxDatabase *database, Whom whom)
+{
+	outbox_shmem_call_to_leave(database);
+	outbox_shmem_wake_relays(database);
+	return tell_processes(database, whom);
 }
 
 /* Asks a database's processes to go, without waiting for it. Returns a palloc'd list of them. */
 char *
 outbox_give_way_dismiss(OutboxDatabase *database)
 {
-	outbox_shmem_call_to_leave(database);
-	outbox_shmem_wake_relays(database);
-	return tell_processes(database);
+	return dismiss(database, ALL_PROCESSES);
 }
 
 /* Asks a database's processes to go, and waits until they have. */
 static void
-send_away(Oid dboid)
+send_away(Oid dboid, Whom whom)
 {
 	OutboxDatabase *database;
 	char	   *list;
@@ -98,12 +116,12 @@ send_away(Oid dboid)
 	database = outbox_shmem_find(dboid);
 	if (database == NULL)
 		return;
-	list = outbox_give_way_dismiss(database);
+	list = dismiss(database, whom);
 	for (int ms = 0; ms < WAIT_FOR_LEAVE_MS && list[0] != '\0'; ms += 10)
 	{
 		CHECK_FOR_INTERRUPTS();
 		pg_usleep(10 * 1000);
-		list = tell_processes(database);
+		list = tell_processes(database, whom);
 	}
 	if (list[0] == '\0')
 		return;
@@ -215,7 +233,7 @@ outbox_give_way_before(Node *statement, bool top_level)
 	if (!OidIsValid(dboid))
 		return false;
 	is_moving = IsA(statement, AlterDatabaseStmt);
-	send_away(dboid);
+	send_away(dboid, ALL_PROCESSES);
 	return true;
 }
 
@@ -239,7 +257,7 @@ outbox_give_way_until_commit(void (*take_locks)(void))
 {
 	PG_TRY();
 	{
-		send_away(MyDatabaseId);
+		send_away(MyDatabaseId, ALL_PROCESSES);
 		if (outbox_database_catalog(true) != NULL)
 			take_locks();
 	}
@@ -254,12 +272,15 @@ outbox_give_way_until_commit(void (*take_locks)(void))
 
 PG_FUNCTION_INFO_V1(outbox_restart_workers);
 
-/* outbox.restart_workers(). It locks nothing, so readers of the log do not hold it up. */
+/*
+ * outbox.restart_workers(). It locks nothing, so readers of the log do not hold it up.
+ * Its callers change only unpublished events, of which a verify or an erasure keeps nothing in memory.
+ */
 Datum
 outbox_restart_workers(PG_FUNCTION_ARGS)
 {
 	outbox_shmem_require();
-	send_away(MyDatabaseId);
+	send_away(MyDatabaseId, SPARE_CALLS);
 	PG_RETURN_VOID();
 }
 

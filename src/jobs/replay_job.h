@@ -78,6 +78,7 @@ outbox_replay_is_verify(const OutboxReplayJob *job)
 extern const OutboxCatalog *outbox_replay_begin_transaction(void);
 extern void outbox_replay_begin(void);
 extern void outbox_replay_end(void);
+extern bool outbox_replay_may_publish(void);
 extern bool outbox_replay_attach(OutboxDatabase **database);
 extern bool outbox_replay_claim(OutboxReplayJob *job, bool *more);
 extern void outbox_replay_lock(const pg_uuid_t *id);

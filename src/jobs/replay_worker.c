@@ -25,7 +25,7 @@
 #include "runtime/test_points.h"
 #include "runtime/worker.h"
 
-/* How long a verify waits for a place among the replayers. */
+/* How long a verify waits for a place among the replayers, and for the commit of whoever keeps workers out. */
 #define PLACE_TRIES 50
 #define PLACE_PAUSE_MS 100
 
@@ -45,7 +45,7 @@ leave(int code, Datum arg)
 
 /* Takes a place in shared memory; false: there are enough replayers. */
 static bool
-take_place(void)
+take_place(bool has_caller)
 {
 	OutboxDatabase *database = current.database;
 
@@ -56,11 +56,30 @@ take_place(void)
 			continue;
 		current.self = &database->replayers->replayers[i];
 		pg_atomic_write_u32(&current.self->procno, OUTBOX_MY_BACKEND_INDEX);
+		pg_atomic_write_u32(&current.self->has_caller, has_caller);
 		pg_write_barrier();
 		pg_atomic_write_u32(&current.self->pid, MyProcPid);
 	}
 	LWLockRelease(&database->relays->slots_lock);
 	return current.self != NULL;
+}
+
+/* A replay leaves its job to the next process. A repair has none, so it goes on while the database may publish. */
+bool
+outbox_job_worker_must_leave(OutboxJobWorker *worker)
+{
+	uint32 calls = pg_atomic_read_u32(&worker->database->leave_calls);
+	bool may_publish;
+
+	if (calls == worker->leave_calls)
+		return false;
+	if (pg_atomic_read_u32(&worker->self->has_caller) == 0)
+		return true;
+	worker->leave_calls = calls;
+	outbox_replay_begin();
+	may_publish = outbox_replay_may_publish();
+	outbox_replay_end();
+	return !may_publish;
 }
 
 /* A source may report the end of this process as a failure, which it is not. */
@@ -125,13 +144,15 @@ outbox_job_worker_run(const OutboxJobKind *kind)
 	if (!outbox_replay_attach(&current.database))
 		proc_exit(0);
 	/* A process that only looks for a job holds a place for a moment. */
-	for (int tries = 1; !take_place(); tries++)
+	for (int tries = 1; !take_place(kind->has_caller); tries++)
 	{
-		if (!kind->waits_for_place || tries == PLACE_TRIES)
+		if (!kind->has_caller || tries == PLACE_TRIES)
 			proc_exit(0);
 		outbox_worker_pause(PLACE_PAUSE_MS, PG_WAIT_EXTENSION);
 	}
 	before_shmem_exit(leave, (Datum) 0);
+	for (int tries = 1; kind->has_caller && tries < PLACE_TRIES && outbox_give_way_is_due(MyDatabaseId); tries++)
+		outbox_worker_pause(PLACE_PAUSE_MS, PG_WAIT_EXTENSION);
 	if (outbox_give_way_is_due(MyDatabaseId))
 	{
 		/* Another one shall look afterwards. */

@@ -22,7 +22,7 @@ typedef struct OutboxJobWorker
 /* What distinguishes one kind of job from another. */
 typedef struct OutboxJobKind
 {
-	bool waits_for_place; /* somebody waits for this process, so it can't leave its job to another one */
+	bool has_caller; /* somebody waits for this process, so it can't leave its job to another one */
 	void (*work)(OutboxJobWorker *worker);
 	void (*stop)(OutboxJobWorker *worker, const ErrorData *error); /* is called outside of any transaction */
 } OutboxJobKind;
@@ -31,6 +31,9 @@ extern void outbox_job_worker_connect(Oid dboid);
 
 /* Takes a place among the database's jobs, works, and ends the process. */
 extern void outbox_job_worker_run(const OutboxJobKind *kind);
+
+/* Returns whether the process should end for a change of the database. Call it outside a transaction. */
+extern bool outbox_job_worker_must_leave(OutboxJobWorker *worker);
 
 /* Ends the process if it was told to end. */
 extern void outbox_job_worker_check(void);

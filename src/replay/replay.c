@@ -276,8 +276,7 @@ run_to_end(OutboxJobWorker *worker, OutboxRun *run)
 		int64		wait_us;
 
 		outbox_worker_check(0);
-		/* Another extension, or other settings: the next process will know. */
-		if (pg_atomic_read_u32(&worker->database->leave_calls) != worker->leave_calls)
+		if (outbox_job_worker_must_leave(worker))
 			return false;
 		if (now >= replay.tell_at || calls != worker->replay_calls)
 		{
@@ -345,7 +344,7 @@ outbox_replay_send(OutboxReplayOpen open, int64 count)
 	/* On a sidecar, each new target is held for a moment. A connection from that time would not create it. */
 	while (run->paused && pg_atomic_read_u32(&replay.worker->database->is_sidecar) != 0)
 	{
-		if (pg_atomic_read_u32(&replay.worker->database->leave_calls) != replay.worker->leave_calls)
+		if (outbox_job_worker_must_leave(replay.worker))
 			return NULL;
 		outbox_worker_pause(TELL_US / 4000, PG_WAIT_EXTENSION);
 		tell(run);

@@ -20,6 +20,7 @@ typedef struct OutboxReplayer
 {
 	pg_atomic_uint32 pid;		/* 0: free */
 	pg_atomic_uint32 procno;	/* valid while pid is set */
+	pg_atomic_uint32 has_caller; /* likewise: a session waits for it, so no other process can continue its work */
 } OutboxReplayer;
 
 typedef struct OutboxReplayers

@@ -162,8 +162,8 @@ stop(OutboxJobWorker *worker, const ErrorData *error)
 void
 OutboxVerifyMain(Datum main_arg)
 {
-	static const OutboxJobKind kind = {.waits_for_place = true, .work = work, .stop = stop};
-	static const OutboxJobKind erasing = {.waits_for_place = true, .work = erase, .stop = stop};
+	static const OutboxJobKind kind = {.has_caller = true, .work = work, .stop = stop};
+	static const OutboxJobKind erasing = {.has_caller = true, .work = erase, .stop = stop};
 	dsm_handle handle;
 
 	outbox_job_worker_connect(DatumGetObjectId(main_arg));
