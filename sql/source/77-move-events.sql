@@ -74,9 +74,13 @@ BEGIN
     UPDATE outbox_kit.source_state SET configuration = NULL WHERE true;
 
     pending := ARRAY(SELECT outbox_kit.source_unmoved_events());
-    IF pending <> '{}' AND EXISTS (SELECT FROM outbox.events) THEN
-        RAISE WARNING 'the events of the kit are published after newer ones' USING
-            DETAIL = 'The extension has events already. Those of the same aggregates are now out of order.';
+    IF EXISTS (SELECT FROM outbox_kit.source_event e JOIN outbox.events newer USING (aggregate_type, aggregate_id)
+               WHERE e.n = ANY (pending)) THEN
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = 'cannot move the events of the kit after newer ones',
+            DETAIL = 'The extension already has events of the same aggregates.',
+            HINT = 'Roll back, and enqueue only after the move. If the newer events are committed, delete the '
+                   'pending ones of their aggregates from outbox_kit.source_event.';
     END IF;
     INSERT INTO outbox.events (
         event_id, aggregate_type, aggregate_id, event_type, subject, payload, payload_text, payload_bytes, headers,
@@ -115,26 +119,3 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.source_unmoved_events IS
 'the numbers of the kit''s events that are not published, discarded or erased';
-
--- The steps of 1.5.0 do not call outbox.source_move_events().
-CREATE OR REPLACE FUNCTION outbox.source_warn_of_unmoved() RETURNS void
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    events bigint := (SELECT count(*) FROM outbox_kit.source_unmoved_events());
-    routes bigint;
-    pauses bigint;
-BEGIN
-    SELECT count(*) FILTER (WHERE key ^@ 'route '), count(*) FILTER (WHERE key ^@ 'pause ') INTO routes, pauses
-    FROM outbox_kit.source_state s, jsonb_object_keys(outbox_kit.source_json(s.configuration)) key;
-    IF routes + pauses + events > 0 THEN
-        RAISE WARNING object_not_in_prerequisite_state USING
-            MESSAGE = 'routes, pauses or unpublished events stay behind in the kit',
-            DETAIL = format('Routes: %s. Pauses: %s. Events: %s.', routes, pauses, events),
-            HINT = 'Before you start the application, run SELECT outbox_kit.source_move_events();';
-    END IF;
-    IF EXISTS (SELECT FROM outbox_kit.queue) THEN
-        RAISE WARNING object_not_in_prerequisite_state USING MESSAGE = 'queues stay behind in the kit',
-            HINT = 'Before you start the application, run SELECT outbox_kit.source_move_events();';
-    END IF;
-END $$;
-COMMENT ON FUNCTION outbox.source_warn_of_unmoved IS 'warns of what outbox.source_move_events() has not moved';

@@ -98,14 +98,12 @@ enqueue('mail', 'second');
 # --- the steps of 1.5.0
 
 sql_in('postgres', 'CREATE DATABASE earlier TEMPLATE shop');
-like(($node->psql('earlier', $without_events, on_error_die => 1))[2],
-	qr/WARNING: .*stay behind.*Routes: 2\. Pauses: 2\. Events: 9\..*source_move_events/s,
-	'without its new step, the move works and warns of what stays behind');
-my $late_step = 'SELECT outbox_kit.source_move_events(); SELECT count(*) FROM outbox.events';
+my $too_early = $move =~ s/^(?=.*source_move_events)/SELECT outbox.enqueue('mail', '1', 'newer', '{}');\n/mr;
 
-like(($node->psql('earlier', "BEGIN; $late_step"))[1], qr/^9$/m, '... which that step can still move');
-like(($node->psql('earlier', "BEGIN; SELECT outbox.enqueue('mail', '1', 'newer', '{}'); $late_step"))[2],
-	qr/WARNING: .*after newer/, '... with a warning if the application has enqueued since');
+like(($node->psql('earlier', $too_early))[2], qr/ERROR: .*after newer/, 'no event moves behind a newer one');
+$node->safe_psql('earlier', $without_events);
+is(sql_in('earlier', 'SELECT count(*), (SELECT count(*) FROM outbox.pauses) FROM outbox.events'), '9|2',
+	'without the step for the events, the move still takes them along');
 sql_in('postgres', 'DROP DATABASE earlier WITH (FORCE)');
 
 # --- a pause that the database's encoding cannot hold

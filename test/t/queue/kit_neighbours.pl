@@ -140,8 +140,8 @@ use_node($node, 'shop');
 my ($move) = grep { /outbox_kit/ } map { $_->{text} } blocks('docs/upgrading.md');
 
 end_lease($node);
-like(error_of($move =~ s/^.*source_move_events.*\n//mr =~ s/COMMIT;/ROLLBACK;/r), qr/queues stay behind/,
-	'the steps of 1.5.0 warn of the queues');
+like(sql($move =~ s/^.*source_move_events.*\n//mr =~ s/COMMIT;/SELECT durable FROM outbox.subscriptions; ROLLBACK;/r),
+	qr/^billing$/m, 'without the step for the events, the move still takes the queues along');
 my $migration = q{SELECT outbox.subscribe_queue('OUTBOX', 'billing', 'app')};
 source_sql($node, 'owner', $migration);
 my ($grant) = error_of("TRUNCATE effects; $move") =~ /WARNING: [^\n]*manage all queues.*?(GRANT [^;]*)/s;
