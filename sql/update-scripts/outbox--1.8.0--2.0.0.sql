@@ -1559,15 +1559,20 @@ BEGIN
         IF from_position IS NULL AND to_position IS NULL THEN
             job := outbox.plan_takeovers(job, only_warn => NOT has_target OR dry_run IS TRUE);
         ELSE
-            PERFORM outbox.check_takeovers(from_position, to_position, from_time, to_time, job.has_start,
-                                           only_warn => NOT has_target OR dry_run IS TRUE);
+            PERFORM outbox.check_one_turn(asked, only_warn => NOT has_target OR dry_run IS TRUE);
+        END IF;
+        IF num_nonnulls(event_type, subject, to_time, to_position) > 0 THEN
+            PERFORM outbox.report_overtaking(outbox.overtaking_position(job, false), NOT has_target OR dry_run IS TRUE,
+                                             'Replay whole aggregates: ' || outbox.unfiltered_replay(asked));
         END IF;
         SELECT coalesce(array_agg(r.generation), '{1}') INTO job.ranges FROM outbox.ring r;
     ELSIF job.source <> 'query' THEN
         PERFORM outbox.report_unarchived(job, NOT has_target OR dry_run IS TRUE);
         PERFORM outbox.report_undated_copy(job.from_time, job.to_time);
-        -- The other sidecars may have written to this archive too.
-        PERFORM outbox.check_takeovers(from_position, to_position, from_time, to_time, true, only_warn => true);
+        PERFORM outbox.check_own_turn(to_position, to_time, only_warn => NOT has_target OR dry_run IS TRUE)
+        WHERE num_nonnulls(to_position, to_time) > 0;
+        -- On a sidecar, the caller must learn at once that the range has another sidecar's turn.
+        PERFORM outbox.open_archive(job) FROM outbox.bridge_saved WHERE has_target AND dry_run IS NOT TRUE;
     END IF;
     IF (NOT has_target OR dry_run) AND job.takeover_position IS NOT NULL THEN
         RETURN QUERY SELECT NULL::uuid, s.* FROM outbox.survey_with_takeovers(job) s;
@@ -3074,6 +3079,27 @@ CALL outbox.declare_reason('queue_full', 'warning', found_by => 'outbox.queue_fi
 
 -- ---- sql/install/bridge/configuration.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge_configuration() RETURNS jsonb
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET TimeZone = 'UTC' AS $$
+BEGIN
+    RETURN (SELECT jsonb_object_agg(c.key, c.value) FROM (
+        SELECT e.key, e.value FROM outbox.bridge_saved s, jsonb_each(s.configuration) e
+        WHERE e.key ^@ 'stream ' OR e.key ^@ 'replay '
+        UNION ALL SELECT 'source', to_jsonb(s) FROM outbox.event_source() s WHERE s <> ''
+        UNION ALL SELECT 'rewound', to_jsonb(b.rewound_at) FROM outbox.bridge_source b WHERE b.rewound_at IS NOT NULL
+        UNION ALL SELECT 'repeated', to_jsonb(p) FROM outbox.repeated_positions() p WHERE p <> '{}'
+        UNION ALL SELECT 'route ' || r.aggregate_type, to_jsonb(r) FROM outbox.routing r
+        UNION ALL SELECT 'pause ' || ARRAY[p.aggregate_type, p.subject]::text, to_jsonb(p) FROM outbox.pauses p
+        UNION ALL SELECT concat('loss ', l.life, ' ', l.stream), to_jsonb(l) FROM outbox.stream_loss l
+        UNION ALL SELECT 'replay ' || j.batch_id, jsonb_build_array(j.aggregate_type, j.aggregate_id)
+                  FROM outbox.replay_job j WHERE j.target_url IS NOT NULL
+        UNION ALL SELECT 'stream ' || s, to_jsonb(s) FROM (
+            SELECT current_setting('outbox.stream', true)
+            UNION ALL SELECT unnest(r.streams) FROM outbox.routes r
+            UNION ALL SELECT m.stream FROM outbox.stream_mark m
+            UNION ALL SELECT j.target_stream FROM outbox.replay_job j WHERE j.target_url IS NULL) streams (s)
+        WHERE s <> '') c);
+END $$;
 INSERT INTO outbox.privileges VALUES ('reader', 'EXECUTE', 'event_source', NULL, '1.3.0');
 
 -- ---- sql/install/bridge/outcomes.sql
@@ -3217,10 +3243,150 @@ BEGIN
               AND (s.state NOT IN ('not connected', 'not running', 'invalid setting', 'lease expired')
                    OR s.since > clock_timestamp() - interval '5 s')) THEN 2 ELSE 1 END));
 END $$;
+CREATE OR REPLACE FUNCTION outbox.bridge_advance(conninfo text, request jsonb, answer jsonb, added bigint, refused bigint)
+RETURNS jsonb LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
+SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+#variable_conflict use_variable
+DECLARE
+    is_valid boolean := answer ? 'valid';
+    last_run jsonb := answer#>'{events, -1}';
+BEGIN
+    UPDATE outbox.bridge_source b
+    SET progress = jsonb_strip_nulls(jsonb_build_object(
+            'receipt', answer->'receipt', 'sweep', answer->'sweep', 'source_configured_at', answer->'configured_at',
+            'source', answer->'source', 'more', answer @> '{"more": true}' OR answer ? 'erasures',
+            'sidecar', request->'sidecar', 'queues', answer#>'{queues, version}',
+            -- Until it has caught up, the log may have outcomes that the source does not know.
+            'rereads', nullif(answer @> '{"more": true}'
+                              AND (NOT is_valid AND request->'position' <> '0' OR b.progress ? 'rereads'), false),
+            'unlisted', CASE WHEN answer @> '{"more": true}' THEN request->'unlisted' END,
+            'succeeds', answer @> '{"succeeds": true}' OR b.progress @> '{"succeeds": true}',
+            'held', CASE WHEN answer ? 'reserved'
+                         THEN jsonb_build_object('reserved', answer->'reserved', 'at', request->'asked_at',
+                                                 'receipt', answer#>'{receipt, at}')
+                         ELSE b.progress->'held' END,
+            'read_before', CASE WHEN is_valid THEN b.progress->'read_before' ELSE answer->'read_before' END,
+            'last_erasure', coalesce(answer#>'{erasures, -1, call}', b.progress->'last_erasure'),
+            'given', CASE WHEN last_run IS NOT NULL
+                              THEN ARRAY[(last_run->0)::bigint, (last_run->1)::bigint + (last_run->4)::bigint - 1]::text
+                          WHEN is_valid THEN b.progress->>'given' END)),
+        last_contact_at = clock_timestamp(), last_error = 'another sidecar reads this source: ' || (answer->>'holder'),
+        events_read = least(b.events_read::numeric + added, 9e18),
+        events_refused = least(b.events_refused::numeric + refused, 9e18),
+        lag = make_interval(secs => least(greatest((answer->>'lag')::numeric, 0), 1e10)),
+        trim_lag = make_interval(secs => least(greatest((answer->'sweep'->>'lag')::numeric, 0), 1e10)),
+        rewound_at = CASE WHEN answer @> '{"rewound": true}' THEN clock_timestamp() ELSE b.rewound_at END
+    WHERE b.conninfo = conninfo AND b.progress->'receipt' IS NOT DISTINCT FROM request->'receipt';
+    IF NOT FOUND THEN
+        RETURN NULL;
+    ELSIF NOT is_valid THEN
+        PERFORM outbox.bridge_drop();
+        PERFORM outbox.bridge_record_gap(request->'held') WHERE answer @> '{"succeeds": true}';
+        PERFORM outbox.bridge_take_mark(m) FROM jsonb_populate_recordset(NULL::outbox.stream_mark, answer->'marks') m;
+    END IF;
+    IF request ? 'outcomes' THEN
+        PERFORM outbox.bridge_note_reported(request->'outcomes');
+    END IF;
+    -- A page begins with the events that were read first.
+    IF (answer#>'{events, 0, 1}')::bigint <= (request->'read_before')::bigint THEN
+        PERFORM outbox.bridge_record_repeats(answer->'events', (request->'read_before')::bigint);
+    END IF;
+    INSERT INTO outbox.bridge_event (receipt, n, position, count)
+    SELECT (e->0)::bigint, (e->1)::bigint,
+           CASE jsonb_typeof(e->3) WHEN 'number' THEN (e->3)::bigint ELSE outbox.find_position((e->>3)::uuid) END,
+           (e->4)::integer
+    FROM jsonb_array_elements(answer->'events') e;
+    PERFORM outbox.bridge_restore(ROW(e->0, e->1, e->3, NULL, 1)::outbox.bridge_event, outbox.from_hex(e->>2)::jsonb)
+    FROM jsonb_path_query(answer, 'strict $.events[*] ? (@[2] != "" && @[3] > 0)') e;
+    IF NOT is_valid OR answer ?| '{configuration, erasures, erased}' THEN
+        PERFORM outbox.bridge_configure(answer), outbox.bridge_erased(answer);
+    END IF;
+    IF coalesce(answer#>'{queues, version}', '0') <> request->'queues' THEN
+        PERFORM outbox.bridge_copy_queues(coalesce(answer#>'{queues, list}', '[]'));
+    END IF;
+    RETURN '{}';
+END $$;
 
 -- ---- sql/install/bridge/gaps.sql
 
+CREATE FUNCTION outbox.check_one_turn(job outbox.replay_job, only_warn boolean) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    gap outbox.bridge_gap;
+BEGIN
+    PERFORM outbox.check_own_turn(job.to_position, job.to_time, only_warn);
+    gap := outbox.takeover_within(job.from_position, job.to_position, job.from_time, job.to_time, job.has_start);
+    IF gap IS NOT NULL THEN
+        PERFORM outbox.report_takeover(gap, true, only_warn);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_one_turn IS 'refuses a replay of the log alone if another sidecar may have been active';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'check_takeovers', '1.4.0');
+
+-- ---- sql/install/bridge/repeats.sql
+
+CREATE TABLE outbox.bridge_repeat (
+    positions int8range PRIMARY KEY
+);
+COMMENT ON TABLE outbox.bridge_repeat IS 'the positions that this sidecar has given to repeated events';
+SELECT pg_catalog.pg_extension_config_dump('outbox.bridge_repeat', '');
+CREATE FUNCTION outbox.bridge_record_repeats(runs jsonb, read_before bigint) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    repeated int8multirange;
+BEGIN
+    SELECT range_agg(int8range(r.position, r.position + least(r.count, read_before - r.n + 1))) INTO repeated
+    FROM (SELECT (e->1)::bigint, (e->3)::bigint, (e->4)::bigint
+          FROM jsonb_path_query(runs, 'strict $[*] ? (@[2] == "" && @[3] > 0)') e) r (n, position, count)
+    WHERE r.n <= read_before;
+    WITH neighbours AS (DELETE FROM outbox.bridge_repeat b WHERE b.positions -|- repeated RETURNING b.positions)
+    INSERT INTO outbox.bridge_repeat
+    SELECT unnest(repeated + coalesce(range_agg(n.positions), '{}')) FROM neighbours n
+    ON CONFLICT DO NOTHING;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_record_repeats IS
+'for the bridge''s worker: records the positions of a page''s events that had been read before the takeover';
+CREATE FUNCTION outbox.repeated_positions() RETURNS int8multirange
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN coalesce((SELECT range_agg(r.positions) FROM outbox.bridge_repeat r), '{}')
+        + coalesce((SELECT (s.configuration->>'repeated')::int8multirange FROM outbox.bridge_saved s), '{}');
+END $$;
+COMMENT ON FUNCTION outbox.repeated_positions IS 'the positions that any sidecar has given to repeated events';
+
+-- ---- sql/install/bridge/archives.sql
+
+CREATE FUNCTION outbox.takeover_time(at timestamptz) RETURNS text
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(to_char(at AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"'), at::text)
+$$;
+COMMENT ON FUNCTION outbox.takeover_time IS 'a time as an archive has it';
+CREATE FUNCTION outbox.takeover_notes(after bigint, up_to bigint, most bigint) RETURNS TABLE (due bigint, note text)
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    WITH gaps AS (
+        SELECT g.*, least(row_number() OVER (ORDER BY g.up_to), most) AS number
+        FROM outbox.bridge_gap g
+        WHERE g.up_to >= $1 AND g.up_to < $2),
+    repeats AS (
+        SELECT r.positions, least(row_number() OVER (ORDER BY r.positions), most) AS number
+        FROM unnest((SELECT range_agg(b.positions) FROM outbox.bridge_repeat b)
+                    * int8multirange(int8range($1, greatest($1, $2), '(]'))) r (positions))
+    SELECT min(g.up_to) + 1, concat_ws(' ', 'others', min(g.after) + 1, max(g.up_to),
+                                       outbox.takeover_time(min(g.began_at)), outbox.takeover_time(max(g.ended_at)))
+    FROM gaps g
+    GROUP BY g.number
+    UNION ALL
+    SELECT min(lower(r.positions)), concat_ws(' ', 'repeated', min(lower(r.positions)), max(upper(r.positions)) - 1)
+    FROM repeats r
+    GROUP BY r.number
+    ORDER BY 1
+$$;
+COMMENT ON FUNCTION outbox.takeover_notes IS
+'the turns of other sidecars, and this one''s repeated events, between two positions';
+CREATE FUNCTION outbox.open_archive(job outbox.replay_job) RETURNS void
+LANGUAGE c VOLATILE STRICT AS 'MODULE_PATHNAME', 'outbox_open_archive';
+COMMENT ON FUNCTION outbox.open_archive IS
+'part of outbox.replay(): raises the error with which a replay of an archive would stop at its start';
 
 -- ---- sql/install/replay/takeovers.sql
 
@@ -3251,6 +3417,215 @@ BEGIN
         'event_type', encode(convert_to(job.event_type, 'UTF8'), 'hex'),
         'by_aggregate', job.takeover_by_aggregate));
 END $$;
+CREATE OR REPLACE FUNCTION outbox.report_horizon(
+    job outbox.replay_job, gap outbox.bridge_gap, whole_from timestamptz, lack text, only_warn boolean)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    kept_from timestamptz := (SELECT clock_timestamp() - b.keep + interval '15 min' FROM outbox.bridge_source b);
+    first_time timestamptz := least(greatest(whole_from, date_trunc('second', kept_from)),
+                                    gap.ended_at + interval '1 us');
+    -- Without a start, a replay may lack what the source has removed, but not what it may still have.
+    must_be_whole boolean := job.has_start OR whole_from = 'infinity';
+    is_refused boolean := outbox.takeover_is_refused(gap, must_be_whole);
+    effect text;
+    advice text;
+BEGIN
+    IF NOT is_refused AND whole_from <= least(gap.ended_at, job.to_time) THEN
+        RAISE WARNING USING MESSAGE = format('the replay begins at %s', whole_from),
+            DETAIL = 'It also sends the events that other sidecars have published since then. ' || lack,
+            HINT = 'Give a later from_time to send fewer. See docs/managed.md, "Replays after a takeover".';
+        RETURN;
+    END IF;
+    effect := CASE WHEN NOT is_refused THEN 'The replay leaves them out.'
+                   WHEN only_warn THEN 'The replay would be refused.' END;
+    advice := concat(
+        CASE WHEN whole_from = 'infinity' THEN 'Call again when the source can be asked. Until then, '
+             ELSE 'With what the source has, ' END,
+        CASE WHEN first_time > job.to_time THEN 'no from_time works with this to_time, or only for a few more minutes.'
+             ELSE format('a replay is whole with from_time => %L or later.', first_time) END);
+    PERFORM outbox.report_takeover(gap, must_be_whole, only_warn, concat_ws(' ', effect, lack), advice);
+END $$;
+CREATE FUNCTION outbox.report_rewind(rewound_at timestamptz, only_warn boolean) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    lack CONSTANT text := 'the replay may lack events that other sidecars have published';
+    facts text := format('At %s, the source may have been set back, and may have lost some.', rewound_at);
+    remedy CONSTANT text := 'To accept that loss, run SELECT outbox.forget_bridge_alarm(); and call again. '
+                            'See docs/failures.md, "Source rewound".';
+BEGIN
+    IF only_warn THEN
+        RAISE WARNING USING MESSAGE = lack, DETAIL = facts || ' The replay would be refused.', HINT = remedy;
+    ELSE
+        RAISE no_data_found USING MESSAGE = lack, DETAIL = facts, HINT = remedy;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.report_rewind IS 'refuses a replay from a source that was set back; a dry run is only told';
+CREATE OR REPLACE FUNCTION outbox.plan_takeovers(INOUT job outbox.replay_job, only_warn boolean)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    rewound_at timestamptz := (SELECT b.rewound_at FROM outbox.bridge_source b);
+    gap outbox.bridge_gap;
+    horizon record;
+BEGIN
+    PERFORM outbox.check_own_turn(NULL, job.to_time, only_warn);
+    gap := outbox.takeover_within(NULL, NULL, job.from_time, job.to_time, job.has_start);
+    IF gap IS NULL THEN
+        RETURN;
+    END IF;
+    horizon := outbox.ask_horizon(job);
+    IF horizon.whole_from > job.from_time THEN
+        PERFORM outbox.report_horizon(job, gap, horizon.whole_from, horizon.lack, only_warn);
+    END IF;
+    IF horizon.whole_from > least(gap.ended_at, job.to_time) THEN
+        RETURN;
+    END IF;
+    job.takeover_position := (SELECT max(g.up_to) FROM outbox.bridge_gap g);
+    job.takeover_from_time := greatest(job.from_time, horizon.whole_from);
+    job.takeover_by_aggregate := horizon.by_aggregate;
+    -- The positions so far are those of the log's events in the time range, if it has any.
+    job.from_position := least(CASE WHEN job.from_position <= job.to_position THEN job.from_position END,
+                               (SELECT min(g.after) + 1 FROM outbox.bridge_gap g WHERE g.ended_at >= job.from_time));
+    job.to_position := greatest(job.to_position, job.takeover_position);
+    IF rewound_at >= job.takeover_from_time THEN
+        PERFORM outbox.report_rewind(rewound_at, only_warn);
+    END IF;
+END $$;
+
+-- ---- sql/install/replay/repeats.sql
+
+CREATE FUNCTION outbox.repeats_in_log(job outbox.replay_job, positions int8multirange)
+RETURNS TABLE ("position" bigint, created_at timestamptz, aggregate_type text, aggregate_id text, event_type text,
+               subject text)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    span int8range;
+BEGIN
+    FOR span IN SELECT unnest(positions) LOOP
+        job.from_position := lower(span);
+        job.to_position := upper(span) - 1;
+        RETURN QUERY EXECUTE format(
+            'SELECT position, created_at, aggregate_type, aggregate_id, event_type, subject FROM (%s) e',
+            outbox.replay_query(job));
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.repeats_in_log IS 'the events of a replay that the log has at these positions';
+CREATE FUNCTION outbox.repeats_in_source(job outbox.replay_job, positions int8multirange)
+RETURNS TABLE ("position" bigint, created_at timestamptz, aggregate_type text, aggregate_id text, event_type text,
+               subject text)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE
+    answer jsonb;
+BEGIN
+    WHILE lower(positions) <= job.takeover_position LOOP
+        SELECT outbox.ask_source(r.conninfo, r.request::text) INTO answer
+        FROM outbox.takeover_request(job, 'details', lower(positions) - 1) r;
+        RETURN QUERY
+            SELECT g.first_position, g.first_time, outbox.from_hex(g.aggregate_type), outbox.from_hex(g.aggregate_id),
+                   outbox.from_hex(g.event_type), outbox.from_hex(g.subject)
+            FROM jsonb_to_recordset(nullif(answer->'groups', 'null')) g (
+                first_position bigint, first_time timestamptz, event_id uuid, occurred_at timestamptz,
+                aggregate_type text, aggregate_id text, event_type text, subject text)
+            WHERE g.first_position <@ positions AND NOT EXISTS (
+                SELECT FROM outbox.logged_copy(g.event_id, g.occurred_at, g.first_position, job.takeover_position));
+        positions := positions - int8multirange(int8range(NULL, (answer->>'reached')::bigint, '(]'));
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.repeats_in_source IS 'the events of a replay that only the source has at these positions';
+CREATE FUNCTION outbox.overtaking_position(job outbox.replay_job, subject_is_type boolean) RETURNS bigint
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE
+    positions int8multirange := outbox.repeated_positions() * int8multirange(int8range(job.from_position, NULL));
+    whole outbox.replay_job := job;
+BEGIN
+    whole.event_type := NULL;
+    whole.subject := NULL;
+    whole.to_time := 'infinity';
+    RETURN (
+        WITH repeated AS (
+            SELECT * FROM outbox.repeats_in_log(whole, positions)
+            UNION ALL
+            SELECT * FROM outbox.repeats_in_source(whole, positions)),
+        judged AS (
+            SELECT r.position, r.aggregate_type, r.aggregate_id,
+                   r.position <= job.to_position AND r.created_at <= job.to_time
+                   AND (job.event_type IS NULL OR r.event_type = job.event_type)
+                   AND (job.subject IS NULL OR outbox.subject_matches(job.subject, CASE
+                            WHEN subject_is_type THEN r.event_type
+                            ELSE outbox.subject_of(r.aggregate_type, r.aggregate_id, r.event_type, r.subject)
+                        END) IS TRUE) AS is_sent
+            FROM repeated r),
+        aggregates AS (
+            SELECT min(j.position) FILTER (WHERE j.is_sent) AS first_sent,
+                   max(j.position) FILTER (WHERE NOT j.is_sent) AS last_left
+            FROM judged j
+            GROUP BY j.aggregate_type, j.aggregate_id)
+        SELECT min(a.first_sent) FROM aggregates a WHERE a.first_sent < a.last_left);
+END $$;
+COMMENT ON FUNCTION outbox.overtaking_position IS
+'the first repeated event that a replay would send without a later repeated one of its aggregate, or null';
+CREATE FUNCTION outbox.unfiltered_replay(asked outbox.replay_job) RETURNS text
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    from_position bigint := nullif(asked.from_position, 1);
+    to_position bigint := (SELECT min(g.after) FROM outbox.bridge_gap g WHERE g.after >= from_position);
+BEGIN
+    RETURN format('SELECT batch_id FROM outbox.replay(%s);', concat_ws(', ',
+        'aggregate_type => ' || quote_literal(asked.aggregate_type),
+        'aggregate_id => ' || quote_literal(asked.aggregate_id),
+        'from_time => ' || quote_literal(nullif(asked.from_time, '-infinity')),
+        'from_position => ' || from_position,
+        'to_position => ' || to_position,
+        'target_stream => ' || quote_literal(asked.target_stream),
+        'target_prefix => ' || quote_literal(asked.target_prefix),
+        'target_url => ' || quote_literal(asked.target_url),
+        'rate => ' || asked.rate,
+        CASE WHEN num_nonnulls(asked.target_stream, asked.target_prefix, asked.target_url) = 0
+             THEN 'dry_run => false' END));
+END $$;
+COMMENT ON FUNCTION outbox.unfiltered_replay IS 'the call of a replay that leaves out no later event of an aggregate';
+CREATE FUNCTION outbox.report_overtaking(overtaking bigint, only_warn boolean, remedy text) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    trouble CONSTANT text := 'the replay could give an event a higher ce-sequence than later ones in the stream';
+    facts text := format('An earlier sidecar may have published the event at position %s and a later one of its '
+                         'aggregate, which the replay leaves out. A consumer would take the old event for the newest.',
+                         overtaking);
+BEGIN
+    IF overtaking IS NULL THEN
+        RETURN;
+    ELSIF only_warn THEN
+        RAISE WARNING USING MESSAGE = trouble, DETAIL = facts || ' The replay would be refused.', HINT = remedy;
+    ELSE
+        RAISE object_not_in_prerequisite_state USING MESSAGE = trouble, DETAIL = facts, HINT = remedy;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.report_overtaking IS
+'refuses a replay of the log that would make a repeated event look newer than its successors; a dry run is only told';
+CREATE FUNCTION outbox.check_log_replay(
+    from_position bigint, to_position bigint, from_time timestamptz, to_time timestamptz,
+    event_type text, aggregate_type text, aggregate_id text, subject text, subject_is_type boolean, has_start boolean)
+RETURNS void LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    job outbox.replay_job;
+BEGIN
+    job.source := 'log';
+    job.from_position := from_position;
+    job.to_position := to_position;
+    job.from_time := from_time;
+    job.to_time := to_time;
+    job.event_type := event_type;
+    job.aggregate_type := aggregate_type;
+    job.aggregate_id := aggregate_id;
+    job.subject := subject;
+    job.has_start := has_start;
+    PERFORM outbox.check_one_turn(job, only_warn => false);
+    PERFORM outbox.report_overtaking(outbox.overtaking_position(job, subject_is_type), false,
+                                     'Replay without --event-type, --topic, --to and --to-position.');
+END $$;
+COMMENT ON FUNCTION outbox.check_log_replay IS
+'for the command outbox-replay: fails if a takeover makes a replay of this log incomplete or wrong';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+VALUES ('reader', 'EXECUTE', 'check_log_replay', '2.0.0');
 
 -- ---- sql/install/bridge/queues.sql
 

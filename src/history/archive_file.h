@@ -22,6 +22,7 @@
 #define ARCHIVE_TIME_SIZE 40
 #define ARCHIVE_KEYS_SIZE 192
 #define ARCHIVE_LINEAGE_SIZE 37
+#define ARCHIVE_TAKEOVERS_SIZE 4096
 #define ARCHIVE_SHA256_SIZE 65
 #define ARCHIVE_ERROR_SIZE 1024
 
@@ -77,6 +78,8 @@ typedef struct ArchiveManifest
 	char subject_template[ARCHIVE_NAME_SIZE];
 	char envelope[16];
 	char source[2048];
+
+	char takeovers[ARCHIVE_TAKEOVERS_SIZE]; /* the notes of outbox.takeover_notes() since the previous range; may be empty */
 } ArchiveManifest;
 
 /* -------------------------------------------------------------- archive_file.c */

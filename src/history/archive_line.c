@@ -155,5 +155,10 @@ outbox_archive_put_row(OutboxBuffer *buffer, const ArchiveEvent *event, const ch
 		outbox_buffer_put(buffer, "\t", 1);
 		outbox_buffer_put_escaped(buffer, event->stream, strlen(event->stream), row_escapes);
 	}
+	if (event->takeovers != NULL)
+	{
+		outbox_buffer_put(buffer, "\t", 1);
+		outbox_buffer_put_text(buffer, event->takeovers);
+	}
 	outbox_buffer_put(buffer, "\n", 1);
 }

@@ -40,12 +40,13 @@ typedef struct ArchiveEvent
 	const char *state;
 	const char *last_error;		/* NULL: there was none */
 	const char *stream;			/* empty if it is unknown; NULL leaves the key or the column out */
+	const char *takeovers; /* only for a row; NULL leaves the column out */
 } ArchiveEvent;
 
 /* Appends a line; docs/archive.md describes it. */
 extern void outbox_archive_put_line(OutboxBuffer *buffer, const ArchiveEvent *event);
 
-/* Appends a row in ClickHouse's format TabSeparated, with the columns of ARCHIVE_COLUMNS and then the stream, if there is one. */
+/* Appends a row in ClickHouse's format TabSeparated, with the columns of ARCHIVE_COLUMNS and then the stream and the takeovers, if it has them. */
 extern void outbox_archive_put_row(OutboxBuffer *buffer, const ArchiveEvent *event, const char *database, int64_t archived_at);
 
 #define ARCHIVE_COLUMNS "position, event_id, aggregate_type, aggregate_id, event_type, subject, payload_kind, payload, headers,"            \

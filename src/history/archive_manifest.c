@@ -26,6 +26,7 @@ typedef enum Need
 {
 	REQUIRED,
 	OPTIONAL, /* earlier releases did not write it */
+	IF_ANY, /* it is left out if it is empty */
 	PREVIOUS /* a manifest has all of these or none */
 } Need;
 
@@ -53,6 +54,7 @@ static const struct
 	{"previous_range", NUMBER(previous_range), PREVIOUS},
 	{"previous_last_position", NUMBER(previous_last_position), PREVIOUS},
 	{"previous_last_time", TEXT(previous_last_time), PREVIOUS},
+	{"takeovers", TEXT(takeovers), IF_ANY},
 	{"first_position", NUMBER(first_position), REQUIRED},
 	{"last_position", NUMBER(last_position), REQUIRED},
 	{"first_time", TEXT(first_time), REQUIRED},
@@ -75,7 +77,7 @@ outbox_archive_manifest_text(const ArchiveManifest *manifest)
 	{
 		const void *value = (const char *) manifest + fields[i].offset;
 
-		if (fields[i].need == PREVIOUS && !manifest->has_previous)
+		if ((fields[i].need == PREVIOUS && !manifest->has_previous) || (fields[i].need == IF_ANY && *(const char *) value == '\0'))
 			continue;
 		outbox_buffer_put_text(&out, ",\n \"");
 		outbox_buffer_put_text(&out, fields[i].key);

@@ -260,14 +260,14 @@ outbox_clickhouse_close(OutboxClickhouse *server)
 
 /* A column with a default is one that the user has added for another purpose. */
 bool
-outbox_clickhouse_has_streams(OutboxClickhouse *server, bool *has_streams)
+outbox_clickhouse_has_column(OutboxClickhouse *server, const char *name, bool *has_column)
 {
 	const char *row = outbox_clickhouse_select(server,
 											   "count() FROM system.columns WHERE database = %s AND table = '%s'"
-											   " AND name = 'stream' AND type = 'Nullable(String)' AND default_kind = ''",
-											   server->database, server->name);
+											   " AND name = '%s' AND type = 'Nullable(String)' AND default_kind = ''",
+											   server->database, server->name, name);
 
-	*has_streams = row != NULL && row[0] == '1';
+	*has_column = row != NULL && row[0] == '1';
 	return row != NULL;
 }
 

@@ -47,8 +47,8 @@ extern bool outbox_clickhouse_set(OutboxClickhouse *server, const char *conditio
 /* Does the same, but leaves the settings as they are if the user may not change them. */
 extern bool outbox_clickhouse_prefer(OutboxClickhouse *server, const char *condition, const char *value);
 
-/* Finds out whether the table has the column "stream" as documented. */
-extern bool outbox_clickhouse_has_streams(OutboxClickhouse *server, bool *has_streams);
+/* Finds out whether the table has an optional column as documented. */
+extern bool outbox_clickhouse_has_column(OutboxClickhouse *server, const char *name, bool *has_column);
 
 /* Sets the error, and returns false. */
 extern bool outbox_clickhouse_fail(OutboxClickhouse *server, const char *format, ...) __attribute__((format(printf, 2, 3)));

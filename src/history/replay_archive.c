@@ -20,6 +20,7 @@
 
 #include "history/archive_file.h"
 #include "history/replay_line.h"
+#include "history/replay_turns.h"
 
 /* The analyzer of gcc forgets what is stored at an index that it doesn't know, and takes the files' texts for lost. */
 #ifndef __clang__
@@ -61,6 +62,8 @@ typedef struct ArchiveSource
 	OutboxFileSpan *spans;		/* of all files of the database, wanted or not */
 	int			span_count;
 	bool		has_files;
+	int64_t first_position; /* of all those files */
+	OutboxBuffer takeovers; /* their notes */
 	OutboxLine	line;
 } ArchiveSource;
 
@@ -224,6 +227,7 @@ close_source(OutboxReplaySource *base)
 	}
 	free(source->files);
 	free(source->spans);
+	free(source->takeovers.data);
 	free(source->line.headers.data);
 	free(source);
 }
@@ -314,6 +318,9 @@ take_file(ArchiveSource *source, const char *path, int64_t first, int64_t last)
 	source->spans = spans;
 	spans += source->span_count++;
 	*spans = span_of(&manifest);
+	outbox_replay_add_notes(&source->takeovers, manifest.takeovers);
+	if (source->span_count == 1 || first < source->first_position)
+		source->first_position = first;
 	if (last > source->base.last_position)
 	{
 		source->base.last_position = last;
@@ -417,8 +424,8 @@ read_directory(ArchiveSource *source, const char *directory, const char *databas
 	return ok;
 }
 
-OutboxReplaySource *
-outbox_replay_archive_open(const OutboxArchiveWish *wish, int64_t behind, char error[OUTBOX_SOURCE_TEXT_SIZE])
+static OutboxReplaySource *
+open_files(const OutboxArchiveWish *wish, int64_t behind, char error[OUTBOX_SOURCE_TEXT_SIZE])
 {
 	ArchiveSource *source = calloc(1, sizeof(ArchiveSource));
 
@@ -435,6 +442,21 @@ outbox_replay_archive_open(const OutboxArchiveWish *wish, int64_t behind, char e
 		!outbox_replay_find_gap(source->spans, source->span_count, &wish->known, wish->filter, behind, source->base.error))
 		return (OutboxReplaySource *) source;
 	memcpy(error, source->base.error, OUTBOX_SOURCE_TEXT_SIZE);
+	close_source(&source->base);
+	return NULL;
+}
+
+OutboxReplaySource *
+outbox_replay_archive_open(const OutboxArchiveWish *wish, int64_t behind, char error[OUTBOX_SOURCE_TEXT_SIZE])
+{
+	ArchiveSource *source = (ArchiveSource *) open_files(wish, behind, error);
+	OutboxArchiveTurns turns;
+
+	if (source == NULL)
+		return NULL;
+	turns = (OutboxArchiveTurns) {&source->takeovers, source->first_position, source->base.last_position, open_files};
+	if (outbox_replay_check_turns(&turns, wish, behind, error))
+		return &source->base;
 	close_source(&source->base);
 	return NULL;
 }

@@ -23,6 +23,7 @@ typedef struct OutboxArchiveWish
 	void (*use_settings)(const ArchiveManifest *manifest); /* optional: may change the envelope before a file's events are read */
 	bool		with_streams;	/* reads the column "stream", which the table must have */
 	const OutboxLineage *lineage; /* NULL: the caller has no records, and asks by the name */
+	const char *takeovers; /* the caller's own notes, which older archives lack; NULL: none */
 } OutboxArchiveWish;
 
 #define OUTBOX_DOUBTFUL_EVENTS                                                                                        \

@@ -16,6 +16,7 @@
 #include "history/clickhouse.h"
 #include "history/replay_line.h"
 #include "history/replay_tally.h"
+#include "history/replay_turns.h"
 #include "wire/encode.h"
 
 #define PAGE "5000"
@@ -308,8 +309,8 @@ close_source(OutboxReplaySource *base)
 	free(source);
 }
 
-OutboxReplaySource *
-outbox_replay_clickhouse_open(const OutboxArchiveWish *wish, int64_t behind, char error[OUTBOX_SOURCE_TEXT_SIZE])
+static OutboxReplaySource *
+open_table(const OutboxArchiveWish *wish, int64_t behind, char error[OUTBOX_SOURCE_TEXT_SIZE])
 {
 	ClickhouseSource *source = malloc(sizeof(ClickhouseSource));
 
@@ -324,6 +325,42 @@ outbox_replay_clickhouse_open(const OutboxArchiveWish *wish, int64_t behind, cha
 	add_lineage(source, wish->lineage);
 	put_filter(&source->wanted, wish->filter);
 	if (outbox_clickhouse_open(&source->server, wish->place, wish->go_on) ? check_known_ranges(source, behind) && begin_tally(source, behind) : complain(source))
+		return &source->base;
+	memcpy(error, source->base.error, OUTBOX_SOURCE_TEXT_SIZE);
+	close_source(&source->base);
+	return NULL;
+}
+
+/* Only the first row after a takeover has notes. A table without the column has none. */
+static bool
+fetch_notes(ClickhouseSource *source, OutboxBuffer *notes)
+{
+	const char *row = "";
+	bool has_column;
+
+	if (!outbox_clickhouse_has_column(&source->server, "takeovers", &has_column))
+		return complain(source);
+	if (has_column)
+		row = outbox_clickhouse_select(&source->server, "arrayStringConcat(groupUniqArray(ifNull(takeovers, '')), ' ') FROM %s WHERE (%s)",
+									   source->server.table, source->whose.data);
+	outbox_replay_add_notes(notes, row);
+	return row != NULL || complain(source);
+}
+
+OutboxReplaySource *
+outbox_replay_clickhouse_open(const OutboxArchiveWish *wish, int64_t behind, char error[OUTBOX_SOURCE_TEXT_SIZE])
+{
+	ClickhouseSource *source = (ClickhouseSource *) open_table(wish, behind, error);
+	OutboxBuffer notes = {0};
+	OutboxArchiveTurns turns;
+	bool good;
+
+	if (source == NULL)
+		return NULL;
+	turns = (OutboxArchiveTurns) {&notes, source->tally.oldest, source->base.last_position, open_table};
+	good = fetch_notes(source, &notes) && outbox_replay_check_turns(&turns, wish, behind, source->base.error);
+	free(notes.data);
+	if (good)
 		return &source->base;
 	memcpy(error, source->base.error, OUTBOX_SOURCE_TEXT_SIZE);
 	close_source(&source->base);

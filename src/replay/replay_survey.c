@@ -25,6 +25,7 @@
 #include "wire/subject.h"
 #include "wire/url.h"
 
+PG_FUNCTION_INFO_V1(outbox_open_archive);
 PG_FUNCTION_INFO_V1(outbox_subject_matches);
 PG_FUNCTION_INFO_V1(outbox_subject_of);
 PG_FUNCTION_INFO_V1(outbox_encoded_filter);
@@ -168,6 +169,15 @@ return_count(ReturnSetInfo *result, const OutboxReplayCount *count)
 	tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
 }
 
+/* The source needs the envelope as long as it is open. Inside SPI. */
+static OutboxReplaySource *
+open_outside(const OutboxReplayJob *job, OutboxEnvelope *envelope)
+{
+	outbox_held_envelope(envelope);
+	envelope->routes = outbox_routes_load(CurrentMemoryContext);
+	return outbox_replay_outside_open(job, envelope, 0);
+}
+
 /* Read to its end, and counted. */
 static void
 survey_outside(ReturnSetInfo *result, const OutboxReplayJob *job)
@@ -178,9 +188,7 @@ survey_outside(ReturnSetInfo *result, const OutboxReplayJob *job)
 	OutboxSourceResult got;
 	OutboxRow	row;
 
-	outbox_held_envelope(&envelope);
-	envelope.routes = outbox_routes_load(CurrentMemoryContext);
-	source = outbox_replay_outside_open(job, &envelope, 0);
+	source = open_outside(job, &envelope);
 	PG_TRY();
 	{
 		while ((got = source->next(source, &row)) != OUTBOX_SOURCE_END)
@@ -226,4 +234,27 @@ outbox_replay_survey(PG_FUNCTION_ARGS)
 		survey_by_sql(result, &job, query_of(HeapTupleHeaderGetDatum(row), HeapTupleHeaderGetTypeId(row)));
 	SPI_finish();
 	return (Datum) 0;
+}
+
+/* outbox.open_archive(job outbox.replay_job) */
+Datum
+outbox_open_archive(PG_FUNCTION_ARGS)
+{
+	OutboxReplayJob job;
+	OutboxEnvelope envelope;
+	OutboxReplaySource *source;
+
+	if (!superuser())
+		ereport(ERROR,
+				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
+				 errmsg("outbox.open_archive() is a part of outbox.replay(), and for superusers only")));
+	outbox_replay_read_job(PG_GETARG_HEAPTUPLEHEADER(0), &job);
+	outbox_spi_connect();
+	if (outbox_replay_is_outside(&job))
+	{
+		source = open_outside(&job, &envelope);
+		source->close(source);
+	}
+	SPI_finish();
+	PG_RETURN_VOID();
 }

@@ -206,6 +206,7 @@ fill_manifest(Job *job)
 	strlcpy(manifest->subject_template, envelope.subject_template, sizeof(manifest->subject_template));
 	strlcpy(manifest->source, envelope.source, sizeof(manifest->source));
 	strlcpy(manifest->envelope, GetConfigOption("outbox.envelope", false, false), sizeof(manifest->envelope));
+	strlcpy(manifest->takeovers, outbox_archive_rows_notes(&job->rows, 0), sizeof(manifest->takeovers));
 	manifest->format_version = ARCHIVE_FORMAT_VERSION;
 	strlcpy(manifest->database, job->rows.database, sizeof(manifest->database));
 	snprintf(manifest->system_identifier, sizeof(manifest->system_identifier), UINT64_FORMAT, GetSystemIdentifier());
@@ -353,6 +354,7 @@ run_job(Job *job)
 {
 	bool		done;
 
+	outbox_archive_rows_load_notes(&job->rows, job->archived->range, job->kind);
 	if (job->kind == 'f' ? job->was_done && is_file_there(job) : outbox_archive_to_table(&job->rows, job->archived, job->destination, job->was_done))
 		return true;
 	done = job->kind == 'f' ? archive_to_file(job) : !job->rows.changed;

@@ -30,6 +30,13 @@ typedef struct OutboxArchived
  */
 extern bool outbox_archive_range(const OutboxRetention *retention, int child, OutboxArchived *archived);
 
+/* A row of outbox.takeover_notes(). */
+typedef struct OutboxArchiveNote
+{
+	int64 due;
+	const char *text;
+} OutboxArchiveNote;
+
 /* archive_rows.c: the rows of a sealed child, without some, in batches. */
 typedef struct OutboxArchiveRows
 {
@@ -41,7 +48,10 @@ typedef struct OutboxArchiveRows
 	bool		with_streams;	/* otherwise the format is exactly that of version 1.0.0 */
 	const char *database;		/* in UTF-8 */
 	int64		archived_at;	/* seconds since 1970 */
+	OutboxArchiveNote *notes; /* in the order in which they are due */
+	int note_count;
 
+	int notes_passed; /* so many were due at the rows so far */
 	int64		position;		/* looked at up to here */
 	bool		at_end;
 	bool		changed;		/* one of them isn't terminal any more */
@@ -56,6 +66,12 @@ typedef struct OutboxArchiveRows
 	TimestampTz	first_time;		/* lowest and highest created_at */
 	TimestampTz	last_time;
 } OutboxArchiveRows;
+
+/* Loads the notes that no earlier range has put into this kind of archive. Call it outside a transaction. */
+extern void outbox_archive_rows_load_notes(OutboxArchiveRows *rows, int64 range, char kind);
+
+/* Returns the notes from this index on that were due at the rows so far, as a palloc'd text. */
+extern char *outbox_archive_rows_notes(const OutboxArchiveRows *rows, int first);
 
 /* Reads the next batch, in a transaction of its own. False: there is none. */
 extern bool outbox_archive_rows_next(OutboxArchiveRows *rows);

@@ -15,6 +15,8 @@
 #include "access/genam.h"
 #include "access/htup_details.h"
 #include "access/table.h"
+#include "catalog/pg_type.h"
+#include "executor/spi.h"
 #include "mb/pg_wchar.h"
 #include "miscadmin.h"
 #include "utils/builtins.h"
@@ -42,6 +44,9 @@
 #define LIVE_BATCH_BYTES (64 * 1024)
 #define LIVE_PAUSE 4
 #define MAX_PAUSE_US INT64CONST(200000)
+
+/* So many notes of each kind fit into ARCHIVE_TAKEOVERS_SIZE. */
+#define MOST_NOTES 25
 
 /* Both scans stand on the next row. */
 typedef struct Batch
@@ -102,6 +107,51 @@ archive_time(TimestampTz time)
 	if (TIMESTAMP_IS_NOEND(time))
 		return ARCHIVE_TIME_END;
 	return outbox_unix_us(time);
+}
+
+/* --------------------------------------------------------------- takeovers */
+
+void
+outbox_archive_rows_load_notes(OutboxArchiveRows *rows, int64 range, char kind)
+{
+	MemoryContext caller = CurrentMemoryContext;
+	Oid types[] = {INT8OID, CHAROID, INT8OID};
+	Datum values[] = {Int64GetDatum(range), CharGetDatum(kind), Int64GetDatum(MOST_NOTES)};
+
+	outbox_retire_must_begin(rows->retention);
+	outbox_spi_run(psprintf("SELECT due, note FROM outbox.takeover_notes("
+							"(SELECT coalesce(max(last_position), 0) FROM outbox.archives WHERE range < $1 AND kind = $2 AND state = 'd'),"
+							" (SELECT coalesce(max(position), 0) FROM outbox.log_%d), $3)",
+							rows->child),
+				   lengthof(types), types, values);
+	rows->note_count = (int) SPI_processed;
+	rows->notes = MemoryContextAlloc(caller, sizeof(OutboxArchiveNote) * SPI_processed);
+	for (int i = 0; i < rows->note_count; i++)
+		rows->notes[i] = (OutboxArchiveNote) {DatumGetInt64(outbox_spi_value(i, 1)), MemoryContextStrdup(caller, outbox_spi_text(i, 2))};
+	outbox_retire_commit();
+	MemoryContextSwitchTo(caller);
+}
+
+char *
+outbox_archive_rows_notes(const OutboxArchiveRows *rows, int first)
+{
+	StringInfoData text;
+
+	initStringInfo(&text);
+	for (int i = first; i < rows->notes_passed; i++)
+		appendStringInfo(&text, "%s%s", i > first ? " " : "", rows->notes[i].text);
+	return text.data;
+}
+
+/* Returns the notes that become due at this position. The result is NULL if the range has none at all. */
+static const char *
+pass_notes(OutboxArchiveRows *rows, int64 position)
+{
+	int first = rows->notes_passed;
+
+	while (rows->notes_passed < rows->note_count && rows->notes[rows->notes_passed].due <= position)
+		rows->notes_passed++;
+	return rows->note_count == 0 ? NULL : outbox_archive_rows_notes(rows, first);
 }
 
 /* -------------------------------------------------------------------- rows */
@@ -223,6 +273,7 @@ add_row(Batch *batch, int64 position)
 		event.state = "discarded";
 	if (rows->with_streams)
 		event.stream = stream_of(batch, &event);
+	event.takeovers = pass_notes(rows, position);
 	if (rows->as_lines)
 		outbox_archive_put_line(&rows->buffer, &event);
 	else

@@ -138,7 +138,7 @@ set_up_inserts(OutboxClickhouse *server)
 static bool
 check_stream_column(Table *table)
 {
-	if (!outbox_clickhouse_has_streams(&table->server, &table->rows->with_streams))
+	if (!outbox_clickhouse_has_column(&table->server, "stream", &table->rows->with_streams))
 		return false;
 	if (!table->rows->with_streams)
 		ereport(WARNING,
@@ -146,6 +146,19 @@ check_stream_column(Table *table)
 				 errdetail("The events are archived without their streams."),
 				 errhint("Run in ClickHouse: ALTER TABLE %s ADD COLUMN stream Nullable(String)", table->server.table)));
 	return true;
+}
+
+/* Without the column, a replay of the table could not tell that it lacks the events of other sidecars. */
+static bool
+check_takeovers_column(Table *table)
+{
+	bool has_column;
+
+	if (!outbox_clickhouse_has_column(&table->server, "takeovers", &has_column))
+		return false;
+	return has_column ||
+		outbox_clickhouse_fail(&table->server, "the table cannot record a sidecar's takeover. Run in ClickHouse: ALTER TABLE %s ADD COLUMN takeovers Nullable(String)",
+							   table->server.table);
 }
 
 /* Returns the question about the next events after a position, which advances; NULL if there are none. */
@@ -231,7 +244,8 @@ insert_rows(Table *table)
 	bool		good;
 
 	table->insert.length = 0;
-	outbox_buffer_put_text(&table->insert, psprintf("INSERT INTO %s (" ARCHIVE_COLUMNS "%s) FORMAT TabSeparated\n", server->table, rows->with_streams ? ", stream" : ""));
+	outbox_buffer_put_text(&table->insert, psprintf("INSERT INTO %s (" ARCHIVE_COLUMNS "%s%s) FORMAT TabSeparated\n", server->table,
+													rows->with_streams ? ", stream" : "", rows->note_count > 0 ? ", takeovers" : ""));
 	while (table->insert.length < INSERT_BYTES && outbox_archive_rows_next(rows))
 		outbox_buffer_put(&table->insert, rows->buffer.data, rows->buffer.length);
 	if (table->insert.no_memory)
@@ -257,7 +271,7 @@ static bool
 send_range(Table *table)
 {
 	OutboxArchiveRows *rows = table->rows;
-	bool		good = !rows->with_streams || check_stream_column(table);
+	bool		good = (!rows->with_streams || check_stream_column(table)) && (rows->note_count == 0 || check_takeovers_column(table));
 
 	while (good && !rows->at_end && !rows->changed)
 		good = insert_rows(table);

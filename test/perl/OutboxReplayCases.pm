@@ -247,9 +247,16 @@ sub find_requested
 	  && any { $_->{place} ne 'log' && matches({ %$filter{qw(from_time from_position)} }, $_) } @{ $db->{events} };
 	push @{ $case->{causes} }, 'still in the log' if $bound eq 'to' && @here < @matching;
 	return @matching if $bound eq 'from' || $case->{by} eq 'sql';
-	# The command reads an archive without its database, and can only say where the archive ends.
-	$case->{warning} = 'archive ends|no published events' if @here < @matching;
-	return @here;
+	# The command reads an archive without its database, so it refuses any end beyond the archive's.
+	my @archived = grep { $_->{place} eq 'archive' } @{ $db->{events} };
+
+	$case->{ends_after_archive} = @archived && !any {
+		$_->{position} >= ($filter->{to_position} // 9**9) || $_->{time} ge ($filter->{to_time} // 'z')
+	} @archived;
+	push @{ $case->{causes} }, 'archive ends' if $case->{ends_after_archive};
+	return @matching if @archived;
+	$case->{warning} = 'no published events' if @matching;
+	return;
 }
 
 # The case's text gets the request as a line for psql.

@@ -1,5 +1,6 @@
 -- ------------------------------------------- what decides where events go
--- The source keeps one JSON object, with keys for the ce-source, a rewind, and each route, pause, stream and loss.
+-- The source keeps one JSON object. It has keys for the ce-source, a rewind and the repeated events, and for each
+-- route, pause, stream and loss.
 
 CREATE TABLE outbox.bridge_saved (
     configured_at timestamptz PRIMARY KEY,  -- by the source's clock
@@ -34,6 +35,7 @@ BEGIN
         WHERE e.key ^@ 'stream ' OR e.key ^@ 'replay '
         UNION ALL SELECT 'source', to_jsonb(s) FROM outbox.event_source() s WHERE s <> ''
         UNION ALL SELECT 'rewound', to_jsonb(b.rewound_at) FROM outbox.bridge_source b WHERE b.rewound_at IS NOT NULL
+        UNION ALL SELECT 'repeated', to_jsonb(p) FROM outbox.repeated_positions() p WHERE p <> '{}'
         UNION ALL SELECT 'route ' || r.aggregate_type, to_jsonb(r) FROM outbox.routing r
         UNION ALL SELECT 'pause ' || ARRAY[p.aggregate_type, p.subject]::text, to_jsonb(p) FROM outbox.pauses p
         UNION ALL SELECT concat('loss ', l.life, ' ', l.stream), to_jsonb(l) FROM outbox.stream_loss l

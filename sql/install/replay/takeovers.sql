@@ -150,7 +150,9 @@ DECLARE
     kept_from timestamptz := (SELECT clock_timestamp() - b.keep + interval '15 min' FROM outbox.bridge_source b);
     first_time timestamptz := least(greatest(whole_from, date_trunc('second', kept_from)),
                                     gap.ended_at + interval '1 us');
-    is_refused boolean := outbox.takeover_is_refused(gap, job.has_start);
+    -- Without a start, a replay may lack what the source has removed, but not what it may still have.
+    must_be_whole boolean := job.has_start OR whole_from = 'infinity';
+    is_refused boolean := outbox.takeover_is_refused(gap, must_be_whole);
     effect text;
     advice text;
 BEGIN
@@ -167,10 +169,26 @@ BEGIN
              ELSE 'With what the source has, ' END,
         CASE WHEN first_time > job.to_time THEN 'no from_time works with this to_time, or only for a few more minutes.'
              ELSE format('a replay is whole with from_time => %L or later.', first_time) END);
-    PERFORM outbox.report_takeover(gap, job.has_start, only_warn, concat_ws(' ', effect, lack), advice);
+    PERFORM outbox.report_takeover(gap, must_be_whole, only_warn, concat_ws(' ', effect, lack), advice);
 END $$;
 COMMENT ON FUNCTION outbox.report_horizon IS
 'refuses a replay that begins before the source''s horizon, or says where it begins instead';
+
+CREATE FUNCTION outbox.report_rewind(rewound_at timestamptz, only_warn boolean) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    lack CONSTANT text := 'the replay may lack events that other sidecars have published';
+    facts text := format('At %s, the source may have been set back, and may have lost some.', rewound_at);
+    remedy CONSTANT text := 'To accept that loss, run SELECT outbox.forget_bridge_alarm(); and call again. '
+                            'See docs/failures.md, "Source rewound".';
+BEGIN
+    IF only_warn THEN
+        RAISE WARNING USING MESSAGE = lack, DETAIL = facts || ' The replay would be refused.', HINT = remedy;
+    ELSE
+        RAISE no_data_found USING MESSAGE = lack, DETAIL = facts, HINT = remedy;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.report_rewind IS 'refuses a replay from a source that was set back; a dry run is only told';
 
 -- If the horizon only gives a warning, the job takes what the source has from the time on from which it is whole,
 -- so no aggregate gets a hole.
@@ -201,9 +219,7 @@ BEGIN
                                (SELECT min(g.after) + 1 FROM outbox.bridge_gap g WHERE g.ended_at >= job.from_time));
     job.to_position := greatest(job.to_position, job.takeover_position);
     IF rewound_at >= job.takeover_from_time THEN
-        RAISE WARNING USING MESSAGE = 'the replay may lack events that other sidecars have published',
-            DETAIL = format('At %s, the source had been set back, and may have lost some.', rewound_at),
-            HINT = 'See docs/failures.md, "Source rewound".';
+        PERFORM outbox.report_rewind(rewound_at, only_warn);
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.plan_takeovers IS

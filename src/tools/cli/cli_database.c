@@ -262,13 +262,40 @@ check_start(DatabaseSource *source, int64_t first)
 	return good;
 }
 
-/* Fails if the database is a sidecar, and other sidecars have worked in the range. */
+/* Fails if the database is a sidecar, and a takeover makes the replay incomplete or wrong. */
+static bool
+check_log_replay(DatabaseSource *source, int64_t first)
+{
+	const OutboxReplayFilter *filter = source->filter;
+	char *subject = filter->subject != NULL ? PQescapeLiteral(source->database->connection, filter->subject, strlen(filter->subject)) : NULL;
+	char *query = NULL;
+	PGresult *result = NULL;
+
+	if ((filter->subject != NULL && subject == NULL) ||
+		asprintf(&query, "SELECT outbox.check_log_replay($1, $2, %s, %s, $5, $6, $7, %s, '%d', '%d')", FROM_TIME, TO_TIME,
+				 subject != NULL ? subject : "NULL", filter->subject_is_type, outbox_replay_has_start(filter, source->behind)) < 0)
+		(void) outbox_source_fail(&source->base, "could not pass the topic to the database");
+	else
+	{
+		result = run_filtered(source, query, 7, first, filter->to_position);
+		free(query);
+	}
+	PQfreemem(subject);
+	if (result == NULL)
+		return false;
+	PQclear(result);
+	return true;
+}
+
+/* A role or a database without outbox.check_log_replay() learns only whether other sidecars have worked in the range. */
 static bool
 check_takeovers(DatabaseSource *source, int64_t first)
 {
 	char		query[512];
 	PGresult   *result;
 
+	if (cli_database_value(source->database, "SELECT 1 WHERE has_function_privilege('outbox.check_log_replay'::regproc, 'EXECUTE')") != NULL)
+		return check_log_replay(source, first);
 	if (cli_database_value(source->database, "SELECT 1 WHERE has_function_privilege('outbox.check_takeovers'::regproc, 'EXECUTE')") == NULL)
 		return true;
 	snprintf(query, sizeof(query), "SELECT outbox.check_takeovers($1, $2, %s, %s, %s)", FROM_TIME, TO_TIME,

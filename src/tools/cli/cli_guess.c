@@ -110,7 +110,7 @@ cli_ask_table(CliOptions *options)
 
 	if (!outbox_clickhouse_open(&table, options->from_clickhouse, cli_go_on) ||
 		(options->database == NULL && (count = list_databases(&table, names)) < 0) ||
-		(needs_streams && !outbox_clickhouse_has_streams(&table, &options->table_has_streams)))
+		(needs_streams && !outbox_clickhouse_has_column(&table, "stream", &options->table_has_streams)))
 	{
 		fprintf(stderr, "outbox-replay: could not read from ClickHouse: %s\n", table.error);
 		return cli_interrupted ? CLI_INTERRUPTED : CLI_SOURCE;

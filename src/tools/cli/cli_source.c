@@ -117,7 +117,7 @@ OutboxReplaySource *
 cli_open(const CliOptions *options, const OutboxEnvelope *envelope, int64_t behind, char error[OUTBOX_SOURCE_TEXT_SIZE])
 {
 	OutboxArchiveWish wish = {first_of(options->from_archive, options->from_clickhouse), options->database, &options->filter, envelope, cli_go_on,
-							  known, use_settings, options->table_has_streams, NULL};
+							  known, use_settings, options->table_has_streams, NULL, NULL};
 
 	if (options->from_database != NULL)
 		return cli_database_open(cli_database, &options->filter, envelope, behind, error);

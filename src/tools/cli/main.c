@@ -104,8 +104,11 @@ survey(const CliOptions *options, const OutboxEnvelope *envelope, OutboxReplaySu
 		fprintf(stderr, "outbox-replay: %s\n", source->error);
 	else if (outbox_replay_has_end(&options->filter) && source->last_position > 0 &&
 			 options->filter.to_position > source->last_position && options->filter.to_time > source->last_time)
-		fprintf(stderr, "outbox-replay: warning: the archive ends at position %lld, before the requested end. Replay any later events with --from-database\n",
+	{
+		fprintf(stderr, "outbox-replay: the archive ends before the requested end. Give --to-position %lld, and replay any later events with --from-database\n",
 				(long long) source->last_position);
+		got = OUTBOX_SOURCE_FAILED;
+	}
 	source->close(source);
 	if (misdirected)
 		return CLI_USAGE;

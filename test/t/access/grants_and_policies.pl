@@ -148,6 +148,7 @@ my @calls = (
 	q{SELECT outbox.pause('t', 'a.>', 'why')}, q{SELECT outbox.resume('t', 'a.>')},
 	q{SELECT outbox.removed_between(1, 2, NULL, NULL)}, q{SELECT outbox.require_complete()},
 	q{SELECT outbox.check_takeovers(1, 2, NULL, NULL, true)},
+	q{SELECT outbox.check_log_replay(1, 2, '-infinity', 'infinity', 'e', NULL, NULL, 'a.>', false, true)},
 	q{SELECT outbox.flush('1 min')}, q{SELECT child FROM outbox.ranges()},
 	q{SELECT child FROM outbox.purge('1 year', dry_run => true)},
 	q{SELECT position FROM outbox.claim(1)}, q{SELECT outbox.settle('{1}')}, q{SELECT outbox.fail(1, 'e')}, q{SELECT outbox.renew()}, q{SELECT outbox.release()},

@@ -206,10 +206,12 @@ on(sprintf(q{SELECT outbox.bridge('%s', '7 days')}, source_conninfo($source, 'si
 wait_bridge($node, 'postgres', q{state = 'active' AND rewound_at IS NOT NULL}) or die 'no alarm';
 on('SELECT outbox.resume()');
 like(ending($id), qr/^stopped .*set back/, 'a job stops if its source is set back');
-is(replayed(start("from_time => $time,")), 'c d e f', 'a new one reads the restored source, and the log');
-like(warnings("from_time => $time"), qr/WARNING: .*may lack events.*set back/s, 'it warns of what the source has lost');
-on('SELECT outbox.forget_bridge_alarm()');
-is(warnings("from_time => $time"), '', 'until the alarm is ended');
+like(warnings("from_time => $time"), qr/WARNING: .*may lack events.*set back/s, 'a dry run warns of what it has lost');
+($state, $text) = outcome("from_time => $time,");
+is($state, 'P0002', 'and a new job is refused');
+on($text =~ /(SELECT [^;]*;)/);
+is(warnings("from_time => $time"), '', 'until the loss is accepted');
+is(replayed(start("from_time => $time,")), 'c d e f', 'it then reads the restored source, and the log');
 
 # --------------------------------------------------------- without the source
 
@@ -222,8 +224,9 @@ is_deeply(
 on('SELECT outbox.unbridge()');
 ($state, $text) = outcome("from_time => $time,");
 like("$state $text", qr/^P0002 .*bridge is removed.*Call again/s, 'without a bridge, the range is refused');
-is((outcome(''))[0], '00000', 'and a replay of the log alone is not');
-like(warnings(''), qr/WARNING: .*The replay leaves them out/s, 'but says what it lacks');
+($state, $text) = outcome('');
+is($state, 'P0002', 'and so is a replay without a start');
+is(replayed(start(($text =~ /(from_time => '[^']+')/)[0] . ',')), 'f', 'the time in its hint gives the log alone');
 
 check_no_crash($node);
 done_testing();

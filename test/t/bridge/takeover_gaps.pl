@@ -4,7 +4,12 @@
 use strict;
 use warnings;
 
+use IPC::Run;
+use OutboxArchive;
 use OutboxBridge;
+use OutboxClickhouse;
+use OutboxLife qw(alter_system);
+use OutboxReplay;
 use OutboxSource;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
@@ -45,8 +50,13 @@ $first->stop;
 publish(qw(c d));
 my $meanwhile = on($second, 'SELECT now()');
 like(messages($second, 'verify()'), qr/WARNING: .*other sidecars/, 'a successor says that its log begins late');
-is(state_of($second, "replay($target, to_position => 9e18::bigint)"), '00000', 'it replays the positions that it has');
-is(state_of($second, "replay($target, from_position => 1)"), 'P0002', 'but none from before its time');
+is(state_of($second, "replay($target, $_)"), 'P0002', "it refuses a replay with $_, which would lack earlier events")
+  foreach 'to_position => 9e18::bigint', 'from_position => 1';
+command_fails_like([ 'outbox-replay', '--from-database', $second->connstr('postgres') ], qr/other sidecars/,
+	'and so does outbox-replay');
+
+my ($own) = messages($second, 'verify()') =~ /(from_position => \d+)/ or die 'no hint';
+is(state_of($second, "replay($target, to_position => 9e18::bigint, $own)"), '00000', 'it replays its own positions');
 
 $first->start;
 wait_bridge($first, 'postgres', q{state = 'waiting'}) or die 'no spare';
@@ -73,6 +83,95 @@ $source->stop;
 wait_bridge($first, 'postgres', q{state = 'unreachable'}) or die 'the source is still read';
 is(state_of($first, "replay($target, from_position => $after)"), '55000', 'without the source, an open end is refused');
 is(state_of($first, "replay($target, to_position => 2)"), '00000', 'but not an end within its own turn');
+
+# ------------------------------------------------------------------- archives
+
+my $clickhouse = OutboxClickhouse::find() && OutboxClickhouse->start;
+my %directory = map { $_->name => archive_directory() } $first, $second;
+my %position = map { attribute($_, 'type') => 0 + attribute($_, 'sequence') } $nats->dump('OUTBOX');
+my $streams = 0;
+
+# Returns the exit code of outbox-replay, and what it says.
+sub run_replay
+{
+	IPC::Run::run([ 'outbox-replay', @_ ], '&>', \my $output);
+	return ($? >> 8) . " $output";
+}
+
+# Follows the remedy: replays each turn of these archives, in the order of their positions. Returns the events' types.
+sub replay_turns
+{
+	my $stream = 'TURNS' . ++$streams;
+	my @turns;
+
+	foreach my $from (@_)
+	{
+		my $said = run_replay(@$from);
+
+		push @turns, [ $1, $from ] if $said =~ /^all +\d+ +\d+ +(\d+)/m;
+		push @turns, [ $1, [ @$from, '--from-position', $1, '--to-position', $2 ] ] while $said =~ /(\d+) to (\d+)/g;
+	}
+	run_replay(@{ $_->[1] }, '--to-nats', $nats->url, '--stream', $stream, '--subject-prefix', $stream, '--create-stream')
+	  foreach sort { $a->[0] <=> $b->[0] } @turns;
+	return join(' ', map { attribute($_, 'type') } $nats->dump($stream));
+}
+
+sub check_archive
+{
+	my ($name, @from) = @_;
+	my $utc = sub { on($first, "SELECT to_json(timestamptz '$_[0]' AT TIME ZONE 'UTC') #>> '{}'") };
+
+	like(run_replay(@from, @$_), qr/^2 .*other sidecars/s, "$name: outbox-replay refuses another's turn: @$_")
+	  foreach [], [ '--from-position', 2 ], [ '--to-position', $position{d} ],
+	  [ '--from-position', $position{c}, '--to-position', $position{d} ], [ '--from', $utc->($meanwhile) ],
+	  [ '--to', $utc->($meanwhile) ];
+	like(run_replay(@from, '--to-position', 2), qr/^0 .*^all +2 /ms, "$name: but not the turn before");
+	like(run_replay(@from, '--from', $utc->($since)), qr/^0 .*^all +3 /ms, "$name: nor the time after it");
+	return;
+}
+
+$source->start;
+wait_bridge($first, 'postgres', q{state = 'active'}) or die 'the source is not read';
+$second->start;
+$clickhouse->query('ALTER TABLE outbox_events DROP COLUMN takeovers') if $clickhouse;
+foreach my $node ($first, $second)
+{
+	wait_for_query($node, 'postgres', q{SELECT count(*) = 0 FROM outbox.replays WHERE state IN ('queued', 'running')});
+	alter_system($node, "outbox.archive_directory = '$directory{ $node->name }'");
+	alter_system($node, sprintf(q{outbox.archive_url = '%s'}, $clickhouse->url)) if $clickhouse;
+}
+if ($clickhouse)
+{
+	my ($remedy) = purge_all($first, 'postgres') =~ /(ALTER TABLE [^|\n]*)/;
+
+	ok($remedy, 'a range stays if the table cannot record its takeover') and $clickhouse->query($remedy);
+}
+purge_all($first, 'postgres');
+check_archive('files', '--from-archive', $directory{first});
+check_archive('ClickHouse', '--from-clickhouse', $clickhouse->url) if $clickhouse;
+purge_all($second, 'postgres');
+
+my $all = 'a b own c d e f g';
+is(replay_turns(map { [ '--from-archive', $_ ] } values %directory), $all, 'the turns of both archives are whole');
+is(replay_turns([ '--from-clickhouse', $clickhouse->url ]), $all, 'also in a table that they share') if $clickhouse;
+
+my $files = "archive => '$directory{first}'";
+is(state_of($first, "replay($target, $files)"), '38000', 'outbox.replay() refuses that archive too');
+ok(wait_replay($first, 'postgres', start_replay($first, 'postgres', "$target, $files, to_position => 2"), 'done'),
+	'but not one turn of it');
+like(run_replay('--from-archive', $directory{first}, '--from-position', $position{e}, '--to-position', $position{g} + 1),
+	qr/^2 .*--to-position $position{g}\b/s, 'an end beyond the archive is refused');
+
+# Such a manifest is what earlier releases wrote.
+foreach my $manifest (glob "$directory{first}/*.manifest.json")
+{
+	my $text = slurp_file($manifest) =~ s/^ "takeovers": .*\n//mr;
+
+	unlink($manifest);
+	append_to_file($manifest, $text);
+}
+like(run_replay('--from-archive', $directory{first}), qr/^0 .*^all +6 /ms, 'files without that record open whole');
+is(state_of($first, "replay($target, $files)"), '38000', 'and their sidecar still knows of the takeover');
 
 check_no_crash($_) foreach $first, $second;
 done_testing();

@@ -55,7 +55,10 @@ sub check_source
 		[ [qw(--event-type Joined)], qr/no event matches all of the filters/ ]);
 
 	like(replay_command(@source, @{ $_->[0] }), qr/^0: .*$_->[1]/s, "$source[0] @{ $_->[0] }[0, 1]") foreach @cases;
-	like(replay_command(@source, qw(--topic resource.changed --from), $day, qw(--to 2200-01-01), @target), qr/^0: .*: 3 events/s, "$source[0]: a type as the topic");
+	my @whole = (@source, qw(--topic resource.changed --from), $day, qw(--to 2200-01-01));
+
+	push @whole, replay_command(@whole) =~ /^2: .*archive ends.*(--to-position) (\d+)/s;
+	like(replay_command(@whole, @target), qr/^0: .*: 3 events/s, "$source[0]: a type as the topic");
 	is($nats->info('events')->{messages} - $before, 3, 'sends the events of that type');
 	return;
 }

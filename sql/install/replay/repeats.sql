@@ -1,0 +1,145 @@
+-- ------------------------------------------------ replays of repeated events
+-- The stream may have a repeated event only with the lower ce-sequence of its first copy. A replay has the higher one,
+-- so it must also send the later repeated events of that aggregate.
+
+CREATE FUNCTION outbox.repeats_in_log(job outbox.replay_job, positions int8multirange)
+RETURNS TABLE ("position" bigint, created_at timestamptz, aggregate_type text, aggregate_id text, event_type text,
+               subject text)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    span int8range;
+BEGIN
+    FOR span IN SELECT unnest(positions) LOOP
+        job.from_position := lower(span);
+        job.to_position := upper(span) - 1;
+        RETURN QUERY EXECUTE format(
+            'SELECT position, created_at, aggregate_type, aggregate_id, event_type, subject FROM (%s) e',
+            outbox.replay_query(job));
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.repeats_in_log IS 'the events of a replay that the log has at these positions';
+
+CREATE FUNCTION outbox.repeats_in_source(job outbox.replay_job, positions int8multirange)
+RETURNS TABLE ("position" bigint, created_at timestamptz, aggregate_type text, aggregate_id text, event_type text,
+               subject text)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE
+    answer jsonb;
+BEGIN
+    WHILE lower(positions) <= job.takeover_position LOOP
+        SELECT outbox.ask_source(r.conninfo, r.request::text) INTO answer
+        FROM outbox.takeover_request(job, 'details', lower(positions) - 1) r;
+        RETURN QUERY
+            SELECT g.first_position, g.first_time, outbox.from_hex(g.aggregate_type), outbox.from_hex(g.aggregate_id),
+                   outbox.from_hex(g.event_type), outbox.from_hex(g.subject)
+            FROM jsonb_to_recordset(nullif(answer->'groups', 'null')) g (
+                first_position bigint, first_time timestamptz, event_id uuid, occurred_at timestamptz,
+                aggregate_type text, aggregate_id text, event_type text, subject text)
+            WHERE g.first_position <@ positions AND NOT EXISTS (
+                SELECT FROM outbox.logged_copy(g.event_id, g.occurred_at, g.first_position, job.takeover_position));
+        positions := positions - int8multirange(int8range(NULL, (answer->>'reached')::bigint, '(]'));
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.repeats_in_source IS 'the events of a replay that only the source has at these positions';
+
+-- The command outbox-replay can compare its pattern with the event types.
+CREATE FUNCTION outbox.overtaking_position(job outbox.replay_job, subject_is_type boolean) RETURNS bigint
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE
+    positions int8multirange := outbox.repeated_positions() * int8multirange(int8range(job.from_position, NULL));
+    whole outbox.replay_job := job;
+BEGIN
+    whole.event_type := NULL;
+    whole.subject := NULL;
+    whole.to_time := 'infinity';
+    RETURN (
+        WITH repeated AS (
+            SELECT * FROM outbox.repeats_in_log(whole, positions)
+            UNION ALL
+            SELECT * FROM outbox.repeats_in_source(whole, positions)),
+        judged AS (
+            SELECT r.position, r.aggregate_type, r.aggregate_id,
+                   r.position <= job.to_position AND r.created_at <= job.to_time
+                   AND (job.event_type IS NULL OR r.event_type = job.event_type)
+                   AND (job.subject IS NULL OR outbox.subject_matches(job.subject, CASE
+                            WHEN subject_is_type THEN r.event_type
+                            ELSE outbox.subject_of(r.aggregate_type, r.aggregate_id, r.event_type, r.subject)
+                        END) IS TRUE) AS is_sent
+            FROM repeated r),
+        aggregates AS (
+            SELECT min(j.position) FILTER (WHERE j.is_sent) AS first_sent,
+                   max(j.position) FILTER (WHERE NOT j.is_sent) AS last_left
+            FROM judged j
+            GROUP BY j.aggregate_type, j.aggregate_id)
+        SELECT min(a.first_sent) FROM aggregates a WHERE a.first_sent < a.last_left);
+END $$;
+COMMENT ON FUNCTION outbox.overtaking_position IS
+'the first repeated event that a replay would send without a later repeated one of its aggregate, or null';
+
+-- A replay with positions reads only the log, so it must still end before the next takeover.
+CREATE FUNCTION outbox.unfiltered_replay(asked outbox.replay_job) RETURNS text
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    from_position bigint := nullif(asked.from_position, 1);
+    to_position bigint := (SELECT min(g.after) FROM outbox.bridge_gap g WHERE g.after >= from_position);
+BEGIN
+    RETURN format('SELECT batch_id FROM outbox.replay(%s);', concat_ws(', ',
+        'aggregate_type => ' || quote_literal(asked.aggregate_type),
+        'aggregate_id => ' || quote_literal(asked.aggregate_id),
+        'from_time => ' || quote_literal(nullif(asked.from_time, '-infinity')),
+        'from_position => ' || from_position,
+        'to_position => ' || to_position,
+        'target_stream => ' || quote_literal(asked.target_stream),
+        'target_prefix => ' || quote_literal(asked.target_prefix),
+        'target_url => ' || quote_literal(asked.target_url),
+        'rate => ' || asked.rate,
+        CASE WHEN num_nonnulls(asked.target_stream, asked.target_prefix, asked.target_url) = 0
+             THEN 'dry_run => false' END));
+END $$;
+COMMENT ON FUNCTION outbox.unfiltered_replay IS 'the call of a replay that leaves out no later event of an aggregate';
+
+CREATE FUNCTION outbox.report_overtaking(overtaking bigint, only_warn boolean, remedy text) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    trouble CONSTANT text := 'the replay could give an event a higher ce-sequence than later ones in the stream';
+    facts text := format('An earlier sidecar may have published the event at position %s and a later one of its '
+                         'aggregate, which the replay leaves out. A consumer would take the old event for the newest.',
+                         overtaking);
+BEGIN
+    IF overtaking IS NULL THEN
+        RETURN;
+    ELSIF only_warn THEN
+        RAISE WARNING USING MESSAGE = trouble, DETAIL = facts || ' The replay would be refused.', HINT = remedy;
+    ELSE
+        RAISE object_not_in_prerequisite_state USING MESSAGE = trouble, DETAIL = facts, HINT = remedy;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.report_overtaking IS
+'refuses a replay of the log that would make a repeated event look newer than its successors; a dry run is only told';
+
+CREATE FUNCTION outbox.check_log_replay(
+    from_position bigint, to_position bigint, from_time timestamptz, to_time timestamptz,
+    event_type text, aggregate_type text, aggregate_id text, subject text, subject_is_type boolean, has_start boolean)
+RETURNS void LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    job outbox.replay_job;
+BEGIN
+    job.source := 'log';
+    job.from_position := from_position;
+    job.to_position := to_position;
+    job.from_time := from_time;
+    job.to_time := to_time;
+    job.event_type := event_type;
+    job.aggregate_type := aggregate_type;
+    job.aggregate_id := aggregate_id;
+    job.subject := subject;
+    job.has_start := has_start;
+    PERFORM outbox.check_one_turn(job, only_warn => false);
+    PERFORM outbox.report_overtaking(outbox.overtaking_position(job, subject_is_type), false,
+                                     'Replay without --event-type, --topic, --to and --to-position.');
+END $$;
+COMMENT ON FUNCTION outbox.check_log_replay IS
+'for the command outbox-replay: fails if a takeover makes a replay of this log incomplete or wrong';
+
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+VALUES ('reader', 'EXECUTE', 'check_log_replay', '2.0.0');
