@@ -1,8 +1,9 @@
 /*
  * replay_source_survey.c
- *	  Counts what a dry run would take from a sidecar's source.
+ *	  Asks a sidecar's source about a replay before it starts: what a dry run would
+ *	  take from it, and which of those events are repeated.
  *
- * The source counts in parts, so that none of its statements takes long. All
+ * The source answers in parts, so that none of its statements takes long. All
  * parts share one connection. The caller's transaction stays open meanwhile.
  */
 #include "postgres.h"
@@ -21,16 +22,33 @@
 #include "source/source.h"
 
 PG_FUNCTION_INFO_V1(outbox_takeover_survey);
+PG_FUNCTION_INFO_V1(outbox_repeats_in_source);
+
+/* In both queries, $1 is the job, $2 the position that is reached, $3 the wanted positions and $4 the answer. */
+typedef struct Question
+{
+	const char *function;
+	const char *request; /* returns no row if nothing is left to ask */
+	const char *rows;
+} Question;
 
 /* Adds the rows of the part after a position to the result, and returns the position that the part has reached. */
 static int64
-count_part(ReturnSetInfo *result, HeapTupleHeader job, int64 after)
+read_part(FunctionCallInfo fcinfo, const Question *question, int64 after)
 {
-	Oid types[] = {HeapTupleHeaderGetTypeId(job), INT8OID, JSONBOID};
-	Datum values[] = {HeapTupleHeaderGetDatum(job), Int64GetDatum(after), (Datum) 0};
+	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
+	HeapTupleHeader job = PG_GETARG_HEAPTUPLEHEADER(0);
+	bool has_positions = PG_NARGS() > 1;
+	Oid types[] = {HeapTupleHeaderGetTypeId(job), INT8OID, has_positions ? INT8MULTIRANGEOID : INT8OID, JSONBOID};
+	Datum values[] = {HeapTupleHeaderGetDatum(job), Int64GetDatum(after), has_positions ? PG_GETARG_DATUM(1) : Int64GetDatum(0), (Datum) 0};
 
 	outbox_spi_connect();
-	outbox_spi_run("SELECT * FROM outbox.takeover_request($1, 'survey', $2)", 2, types, values);
+	outbox_spi_run(question->request, 3, types, values);
+	if (SPI_processed == 0)
+	{
+		SPI_finish();
+		return PG_INT64_MAX;
+	}
 
 	const char *error = outbox_source_read(outbox_spi_text(0, 1), outbox_spi_text(0, 2));
 
@@ -38,35 +56,33 @@ count_part(ReturnSetInfo *result, HeapTupleHeader job, int64 after)
 		ereport(ERROR,
 				(errcode(ERRCODE_CONNECTION_EXCEPTION),
 				 errmsg("%s", error == NULL ? "the source gave no answer" : TextDatumGetCString(outbox_text_datum(error)))));
-	values[2] = outbox_replay_page_answer();
-	outbox_spi_run("SELECT * FROM outbox.takeover_counts($1, $3)", lengthof(types), types, values);
+	values[3] = outbox_replay_page_answer();
+	outbox_spi_run(question->rows, lengthof(types), types, values);
 	for (uint64 i = 0; i < SPI_processed; i++)
 		tuplestore_puttuple(result->setResult, SPI_tuptable->vals[i]);
 
-	int64 reached = outbox_replay_page_reached(values[2], after);
+	int64 reached = outbox_replay_page_reached(values[3], after);
 
 	SPI_finish();
 	return reached;
 }
 
-/* outbox.takeover_survey(job outbox.replay_job) */
-Datum
-outbox_takeover_survey(PG_FUNCTION_ARGS)
+static Datum
+read_parts(FunctionCallInfo fcinfo, const Question *question)
 {
-	HeapTupleHeader row = PG_GETARG_HEAPTUPLEHEADER(0);
 	OutboxReplayJob job;
 
 	outbox_shmem_require();
 	if (!superuser())
 		ereport(ERROR,
 				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
-				 errmsg("outbox.takeover_survey() is a part of outbox.replay(), and for superusers only")));
+				 errmsg("%s is a part of outbox.replay(), and for superusers only", question->function)));
 	InitMaterializedSRF(fcinfo, 0);
-	outbox_replay_read_job(row, &job);
+	outbox_replay_read_job(PG_GETARG_HEAPTUPLEHEADER(0), &job);
 	PG_TRY();
 	{
 		for (int64 reached = 0; reached < job.takeover_position;)
-			reached = count_part((ReturnSetInfo *) fcinfo->resultinfo, row, reached);
+			reached = read_part(fcinfo, question, reached);
 	}
 	PG_FINALLY();
 	{
@@ -74,4 +90,24 @@ outbox_takeover_survey(PG_FUNCTION_ARGS)
 	}
 	PG_END_TRY();
 	return (Datum) 0;
+}
+
+/* outbox.takeover_survey(job outbox.replay_job) */
+Datum
+outbox_takeover_survey(PG_FUNCTION_ARGS)
+{
+	static const Question counts = {"outbox.takeover_survey()", "SELECT * FROM outbox.takeover_request($1, 'survey', $2)",
+									"SELECT * FROM outbox.takeover_counts($1, $4)"};
+
+	return read_parts(fcinfo, &counts);
+}
+
+/* outbox.repeats_in_source(job outbox.replay_job, positions int8multirange) */
+Datum
+outbox_repeats_in_source(PG_FUNCTION_ARGS)
+{
+	static const Question repeats = {"outbox.repeats_in_source()", "SELECT * FROM outbox.repeats_request($1, $3, $2)",
+									 "SELECT * FROM outbox.repeats_in_answer($1, $3, $4)"};
+
+	return read_parts(fcinfo, &repeats);
 }

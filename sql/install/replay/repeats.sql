@@ -19,27 +19,33 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.repeats_in_log IS 'the events of a replay that the log has at these positions';
 
+CREATE FUNCTION outbox.repeats_request(job outbox.replay_job, positions int8multirange, after bigint)
+RETURNS TABLE (conninfo text, request jsonb) LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT r.conninfo, r.request
+    FROM lower(positions * int8multirange(int8range(after, NULL, '()'))) next (position),
+         outbox.takeover_request(job, 'details', next.position - 1) r
+    WHERE next.position <= job.takeover_position
+$$;
+COMMENT ON FUNCTION outbox.repeats_request IS 'what to ask the source about the next of these positions, if any';
+
+CREATE FUNCTION outbox.repeats_in_answer(job outbox.replay_job, positions int8multirange, answer jsonb)
+RETURNS TABLE ("position" bigint, created_at timestamptz, aggregate_type text, aggregate_id text, event_type text,
+               subject text)
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+    SELECT g.first_position, g.first_time, outbox.from_hex(g.aggregate_type), outbox.from_hex(g.aggregate_id),
+           outbox.from_hex(g.event_type), outbox.from_hex(g.subject)
+    FROM jsonb_to_recordset(nullif(answer->'groups', 'null')) g (
+        first_position bigint, first_time timestamptz, event_id uuid, occurred_at timestamptz,
+        aggregate_type text, aggregate_id text, event_type text, subject text)
+    WHERE g.first_position <@ positions AND NOT EXISTS (
+        SELECT FROM outbox.logged_copy(g.event_id, g.occurred_at, g.first_position, job.takeover_position))
+$$;
+COMMENT ON FUNCTION outbox.repeats_in_answer IS 'the events of a source''s answer at these positions that the log lacks';
+
 CREATE FUNCTION outbox.repeats_in_source(job outbox.replay_job, positions int8multirange)
 RETURNS TABLE ("position" bigint, created_at timestamptz, aggregate_type text, aggregate_id text, event_type text,
                subject text)
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
-DECLARE
-    answer jsonb;
-BEGIN
-    WHILE lower(positions) <= job.takeover_position LOOP
-        SELECT outbox.ask_source(r.conninfo, r.request::text) INTO answer
-        FROM outbox.takeover_request(job, 'details', lower(positions) - 1) r;
-        RETURN QUERY
-            SELECT g.first_position, g.first_time, outbox.from_hex(g.aggregate_type), outbox.from_hex(g.aggregate_id),
-                   outbox.from_hex(g.event_type), outbox.from_hex(g.subject)
-            FROM jsonb_to_recordset(nullif(answer->'groups', 'null')) g (
-                first_position bigint, first_time timestamptz, event_id uuid, occurred_at timestamptz,
-                aggregate_type text, aggregate_id text, event_type text, subject text)
-            WHERE g.first_position <@ positions AND NOT EXISTS (
-                SELECT FROM outbox.logged_copy(g.event_id, g.occurred_at, g.first_position, job.takeover_position));
-        positions := positions - int8multirange(int8range(NULL, (answer->>'reached')::bigint, '(]'));
-    END LOOP;
-END $$;
+LANGUAGE c VOLATILE STRICT AS 'MODULE_PATHNAME', 'outbox_repeats_in_source';
 COMMENT ON FUNCTION outbox.repeats_in_source IS 'the events of a replay that only the source has at these positions';
 
 -- The command outbox-replay can compare its pattern with the event types.
@@ -49,6 +55,9 @@ DECLARE
     positions int8multirange := outbox.repeated_positions() * int8multirange(int8range(job.from_position, NULL));
     whole outbox.replay_job := job;
 BEGIN
+    IF positions = '{}' THEN
+        RETURN NULL;
+    END IF;
     whole.event_type := NULL;
     whole.subject := NULL;
     whole.to_time := 'infinity';
@@ -56,7 +65,7 @@ BEGIN
         WITH repeated AS (
             SELECT * FROM outbox.repeats_in_log(whole, positions)
             UNION ALL
-            SELECT * FROM outbox.repeats_in_source(whole, positions)),
+            SELECT * FROM outbox.repeats_in_source(whole, positions) WHERE job.takeover_position IS NOT NULL),
         judged AS (
             SELECT r.position, r.aggregate_type, r.aggregate_id,
                    r.position <= job.to_position AND r.created_at <= job.to_time

@@ -208,8 +208,9 @@ is("$found $fetched", '44 88', 'for one aggregate, the source reads no other eve
 my $offset = -s $source->logfile;
 on(q{SELECT outbox.replay(subject => 'outbox.order.>')});
 my @backends = slurp_file($source->logfile, $offset) =~ /\[(\d+)\].*parameters: .*"replay": "details"/gi;
-cmp_ok(scalar @backends, '>', 1, 'a dry run counts in parts');
-is(scalar uniq(@backends), 1, 'on one connection');
+my @parts = map { my $pid = $_; scalar grep { $_ == $pid } @backends } uniq @backends;
+is(scalar @parts, 2, 'a dry run has one connection for the repeated events, and one for its count');
+cmp_ok($_, '>', 1, 'it asks in parts') foreach @parts;
 
 # ---------------------------------------------------------------- interruptions
 
