@@ -40,7 +40,8 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan =
     WHERE g.first_position <@ positions AND NOT EXISTS (
         SELECT FROM outbox.logged_copy(g.event_id, g.occurred_at, g.first_position, job.takeover_position))
 $$;
-COMMENT ON FUNCTION outbox.repeats_in_answer IS 'the events of a source''s answer at these positions that the log lacks';
+COMMENT ON FUNCTION outbox.repeats_in_answer IS
+'the events of a source''s answer at these positions that the log lacks';
 
 CREATE FUNCTION outbox.repeats_in_source(job outbox.replay_job, positions int8multirange)
 RETURNS TABLE ("position" bigint, created_at timestamptz, aggregate_type text, aggregate_id text, event_type text,

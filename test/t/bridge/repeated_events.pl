@@ -25,7 +25,13 @@ my $replays = 0;
 sub on { return $node->safe_psql('postgres', $_[0]) }
 sub figures { return on("SELECT checked, missing, unverifiable, out_of_order, repaired FROM outbox.verify($_[0])") }
 sub target { $replays++; return "target_stream => 'R$replays', target_prefix => 'r$replays'" }
-sub outcome { return join(' ', @{ (sqlstates($node, 'postgres', "SELECT outbox.replay($_[0], " . target() . ')'))[0] }) }
+
+sub outcome
+{
+	my ($answer) = sqlstates($node, 'postgres', "SELECT outbox.replay($_[0], " . target() . ')');
+
+	return "@$answer";
+}
 
 sub remove_message
 {
@@ -46,7 +52,8 @@ sub read_model
 sub remove_sidecar
 {
 	on('DROP EXTENSION outbox CASCADE; CREATE EXTENSION outbox');
-	$source->safe_psql('shop', q{SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'sidecar'});
+	$source->safe_psql('shop',
+		q{SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'sidecar'});
 	return;
 }
 
@@ -144,7 +151,8 @@ is(read_model('OUTBOX'), 'refunded shipped', 'so a read model stays right');
 like(on(q{SELECT detail FROM outbox.verify_findings ORDER BY position DESC LIMIT 1}), qr/replay its aggregate/,
 	'the finding says what to do');
 wait_replay($node, 'postgres',
-	start_replay($node, 'postgres', q{aggregate_type => 'order', aggregate_id => '1', target_stream => 'OUTBOX'}), 'done');
+	start_replay($node, 'postgres', q{aggregate_type => 'order', aggregate_id => '1', target_stream => 'OUTBOX'}),
+	'done');
 is(figures('') . ' ' . read_model('OUTBOX'), '5|0|0|0|0 refunded shipped', 'and that works');
 
 # ------------------------------------------------------------------ archives
@@ -181,7 +189,8 @@ sub start_call
 {
 	my $call = { output => '' };
 
-	$call->{run} = IPC::Run::start([ 'psql', '-XAtq', '-d', $node->connstr('postgres'), '-c', $_[0] ], '&>', \$call->{output});
+	$call->{run} = IPC::Run::start([ 'psql', '-XAtq', '-d', $node->connstr('postgres'), '-c', $_[0] ],
+		'&>', \$call->{output});
 	return $call;
 }
 

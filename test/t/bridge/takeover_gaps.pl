@@ -111,7 +111,8 @@ sub replay_turns
 		push @turns, [ $1, $from ] if $said =~ /^all +\d+ +\d+ +(\d+)/m;
 		push @turns, [ $1, [ @$from, '--from-position', $1, '--to-position', $2 ] ] while $said =~ /(\d+) to (\d+)/g;
 	}
-	run_replay(@{ $_->[1] }, '--to-nats', $nats->url, '--stream', $stream, '--subject-prefix', $stream, '--create-stream')
+	run_replay(@{ $_->[1] }, '--to-nats', $nats->url, '--stream', $stream, '--subject-prefix', $stream,
+		'--create-stream')
 	  foreach sort { $a->[0] <=> $b->[0] } @turns;
 	return join(' ', map { attribute($_, 'type') } $nats->dump($stream));
 }
@@ -159,7 +160,8 @@ my $files = "archive => '$directory{first}'";
 is(state_of($first, "replay($target, $files)"), '38000', 'outbox.replay() refuses that archive too');
 ok(wait_replay($first, 'postgres', start_replay($first, 'postgres', "$target, $files, to_position => 2"), 'done'),
 	'but not one turn of it');
-like(run_replay('--from-archive', $directory{first}, '--from-position', $position{e}, '--to-position', $position{g} + 1),
+like(run_replay('--from-archive', $directory{first}, '--from-position', $position{e},
+		'--to-position', $position{g} + 1),
 	qr/^2 .*--to-position $position{g}\b/s, 'an end beyond the archive is refused');
 
 # Such a manifest is what earlier releases wrote.
