@@ -10,7 +10,7 @@ import django
 from django.apps import apps
 from django.conf import settings
 from django.core.management import CommandError, call_command
-from django.db import connection, models
+from django.db import connection, models, transaction
 from django.test import TestCase, TransactionTestCase
 
 settings.configure(INSTALLED_APPS=["__main__"], DATABASES={"default": {
@@ -80,7 +80,7 @@ class RollingBack(TestCase):
         self.assertEqual(dumped_models("--exclude", "__main__.OutboxEvent"),
                          {"__main__.product"})
 
-    def test_remove_field_ends_a_capture_with_a_condition(self) -> None:
+    def test_remove_field_waits_for_the_end_of_a_capture(self) -> None:
         if not select("1 FROM pg_extension WHERE extname = 'outbox'"):
             return  # The kit has no conditions.
         price: Any = models.IntegerField(null=True)
@@ -89,13 +89,13 @@ class RollingBack(TestCase):
             editor.add_field(Product, price)
             select("outbox.capture('products', condition => 'NEW.price > 0',"
                    " insert_event => 'priced', name => 'priced')")
+            with self.assertRaisesRegex(
+                    Exception, "uncapture.'public.products', 'priced'"):
+                with transaction.atomic():
+                    editor.remove_field(Product, price)
+            select("outbox.uncapture('public.products', 'priced')")
             editor.remove_field(Product, price)
-        self.assertEqual(
-            select("state FROM outbox.captures WHERE name = 'priced'"),
-            ["triggers missing"])
-        self.assertRegex(
-            select("remedy FROM outbox.lint() WHERE problem ~ 'missing'")[0],
-            "condition.*give one again")
+        self.assertEqual(select("name FROM outbox.captures"), ["main"])
 
     def test_backfill_says_why_it_fails(self) -> None:
         with self.assertRaisesRegex(Exception, "inside a transaction block"):

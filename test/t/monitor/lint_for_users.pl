@@ -12,7 +12,7 @@ my $node = new_cluster('main', extra => "outbox.workers = 0\n");
 use_node($node);
 sql(qq{
 	CREATE ROLE $_; CREATE SCHEMA AUTHORIZATION $_; SELECT outbox.grant_producer('$_');
-	SET ROLE $_; CREATE TABLE "T" (id int PRIMARY KEY); SELECT outbox.capture('"T"');
+	SET ROLE $_; CREATE TABLE "T" (id int PRIMARY KEY); SELECT outbox.capture('"T"', '$_');
 	ALTER TABLE "T" DISABLE TRIGGER USER})
   foreach qw(ann bob);
 sql(q{

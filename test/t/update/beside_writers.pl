@@ -65,7 +65,8 @@ $open->query_safe(join(';', $may_write ? $accept : (), 'BEGIN', @spared) =~ s/#/
 $open->query_safe('LOCK outbox.inbox, outbox.inbox_version IN SHARE UPDATE EXCLUSIVE MODE');
 $open->query_safe('LOCK outbox.log, outbox.delivery, outbox.ring, orders IN SHARE UPDATE EXCLUSIVE MODE')
   if is_since($release, '1.2.0');
-is(($node->psql('postgres', "BEGIN; SET LOCAL lock_timeout = '10s'; $update; ROLLBACK"))[2],
+is(($node->psql('postgres', "BEGIN; SET LOCAL lock_timeout = '10s'; SET LOCAL client_min_messages = error;
+		$update; ROLLBACK"))[2],
 	'', '... it takes no notice of those who use or vacuum only what no script alters');
 $open->quit;
 is(beside_traffic($node, 'postgres', $update, [ map { ([ $_, $enqueue ], [ $enqueue, $_ ]) } @spared ]),

@@ -23,12 +23,15 @@ my ($insert) = grep { /outbox\.events/ } @ENQUEUES;
 my $alters_view = $release eq '1.5.0';
 
 sub owner { return source_sql($source, 'owner', $_[0]) }
-sub messages_of_kit { return ($source->psql('shop', $run_kit, on_error_die => 1))[2] }
+sub messages_of_kit { return without_capture(($source->psql('shop', $run_kit, on_error_die => 1))[2]) }
+
+# The update names each capture, as captures_get_safer.pl shows.
+sub without_capture { return $_[0] =~ s/^.*WARNING: +capture "main" of table public.orders now .*\nHINT: .*\n?//mr }
 
 # Whether the kit gets its lock or warns depends on the machine's speed.
 sub without_warning
 {
-	my ($errors) = @_;
+	my $errors = without_capture($_[0]);
 
 	return $alters_view ? $errors =~ s/\Athe command: .*WARNING: .*\n(?:[A-Z]+: .*\n)*//r : $errors;
 }
@@ -66,7 +69,7 @@ if (is_since($release, '1.4.0'))
 {
 	owner(q{CREATE TABLE orders (id integer PRIMARY KEY, note text);
 		INSERT INTO orders SELECT generate_series(1, 100); SELECT outbox.capture('orders', 'order')});
-	is(beside_crowd($source, 'shop', $run_kit, [], ['UPDATE orders SET note = random() WHERE id = #']),
+	is(without_capture(beside_crowd($source, 'shop', $run_kit, [], ['UPDATE orders SET note = random() WHERE id = #'])),
 		'', '... also with a capture');
 }
 
