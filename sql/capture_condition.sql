@@ -33,7 +33,7 @@ SELECT outbox.capture('carton', delete_event => 'nine', condition => 'sums_to_ni
 DELETE FROM carton;
 SELECT * FROM pg_temp.news();
 
--- An update that leaves the event's columns unchanged makes no event, so a condition on other columns gets a warning.
+-- An update that leaves the event's columns unchanged makes no event, so a condition on other columns is refused.
 \set SHOW_CONTEXT never
 CREATE TABLE post (id int PRIMARY KEY, visible boolean, title text);
 INSERT INTO post VALUES (1, true);
@@ -41,7 +41,9 @@ INSERT INTO post VALUES (1, true);
 SELECT outbox.capture('post', :hidden, except_columns => '{visible}');
 SELECT outbox.capture('post', :hidden, columns => '{id}');
 SELECT outbox.capture('post', update_event => 'hidden', condition => 'OLD <> NEW', columns => '{id}');
--- lint() repeats it, because migration tools hide warnings.
+-- lint() reports a column that is added later.
+SELECT outbox.capture('post', update_event => 'hidden', condition => 'OLD <> NEW', columns => '{id,visible,title}');
+ALTER TABLE post ADD note text;
 SELECT object, problem, severity FROM outbox.lint() WHERE problem ~ 'does not carry';
 SELECT outbox.capture('post', :hidden, columns => '{id}', unchanged_updates => true);
 SELECT object, problem, severity FROM outbox.lint() WHERE problem ~ 'does not carry';

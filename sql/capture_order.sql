@@ -173,12 +173,14 @@ SELECT count(outbox.capture(t, 'box', '{id}', except_columns => '{n}')) FROM unn
 INSERT INTO box VALUES (1, 0, 5);
 SELECT * FROM pg_temp.news();
 
--- Without an index, the table is not scanned for each row.
+-- Without an index, a statement fails rather than scan the table for each row.
 CREATE TABLE heap AS SELECT generate_series(1, 2000) id;
 SELECT outbox.capture('heap', 'heap', '{id}');
+UPDATE heap SET id = id + 1;
+CREATE INDEX ON heap (id);
 BEGIN;
 UPDATE heap SET id = id + 1;
-SELECT seq_tup_read < 500000 AS is_bounded FROM pg_stat_xact_user_tables WHERE relname = 'heap';
+SELECT count(*) FROM heap WHERE id BETWEEN 2 AND 2001;
 ROLLBACK;
 
 \set ECHO none

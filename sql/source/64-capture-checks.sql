@@ -111,9 +111,9 @@ BEGIN
     IF FOUND THEN
         copy_key := aggregate_id;
         IF NOT (is_not_null OR counts_nulls) THEN
-            RAISE WARNING 'the aggregate id of table % can be null', target USING
-                DETAIL = 'Its unique index allows many such rows. They share an aggregate, so a copy can lose some.',
-                HINT = 'Make the columns of aggregate_id NOT NULL, and repeat this call.';
+            RAISE feature_not_supported USING MESSAGE = format('the aggregate id of table %s can be null', target),
+                DETAIL = 'Its unique index allows many such rows. They would share an aggregate, and a copy lose some.',
+                HINT = 'Make the columns of aggregate_id NOT NULL, or their unique index NULLS NOT DISTINCT.';
         END IF;
         RETURN;
     ELSIF primary_key IS NULL THEN

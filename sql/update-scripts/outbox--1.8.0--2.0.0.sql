@@ -365,6 +365,24 @@ COMMENT ON SEQUENCE outbox.use_returning_instead_of_lastval IS
 
 -- ---- sql/install/enqueue/adopt_presets.sql
 
+CREATE OR REPLACE FUNCTION outbox.adoption_advise("table" regclass, preset text, has_preset_condition boolean)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    has_only_others boolean;
+BEGIN
+    IF preset = 'masstransit' THEN
+        RAISE NOTICE 'MassTransit''s table OutboxState grows while its delivery service is off'
+            USING HINT = 'Schedule the clean-up in docs/reference/frameworks.md, "MassTransit".';
+    ELSIF preset = 'spring-modulith' AND has_preset_condition THEN
+        EXECUTE format('SELECT EXISTS (SELECT FROM %1$s) AND NOT EXISTS (SELECT FROM %1$s WHERE %2$s)',
+                       "table", coalesce(outbox.adoption_spring_listener("table"), 'true')) INTO has_only_others;
+        IF has_only_others THEN
+            RAISE WARNING 'no row of table % belongs to a listener that the preset forwards', "table" USING
+                DETAIL = 'It forwards the rows of EventExternalizerModuleListener and DelegatingEventExternalizer.',
+                HINT = 'Enable event externalization, or pass a condition that selects your listener''s open rows.';
+        END IF;
+    END IF;
+END $$;
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{adoption_column, adoption_preset}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{adoption_spring_listener, adoption_advise}'::name[]), '1.4.0';
@@ -449,6 +467,7 @@ RETURNS bigint LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp A
 #variable_conflict use_variable
 DECLARE
     known record;
+    has_condition boolean := condition IS NOT NULL;
     owner name;
     missing text;
     call text;
@@ -508,6 +527,12 @@ BEGIN
             DETAIL = CASE WHEN preset IS NULL THEN ''
                      ELSE format('A table of preset "%s" has columns named %s.', preset, array_to_string(known.required, ', ')) END,
             HINT = 'Pass these arguments as SQL expressions over the table''s columns.';
+    END IF;
+    IF preset IN ('masstransit', 'wolverine') AND mark = 'delete' AND NOT has_condition THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('preset "%s" needs a condition', preset),
+            DETAIL = 'The table has commands as well as events. A forwarded row is deleted, and never reaches the bus.',
+            HINT = format('Name the messages that move in a condition, as docs/reference/frameworks.md shows. '
+                          'To move commands too, pass condition => %L.', coalesce(condition, 'true'));
     END IF;
     call := outbox.adoption_call("table", aggregate_type, aggregate_id, event_type, payload, event_id, occurred_at, not_before, headers, content_type, subject);
     -- Wolverine deletes an expired row without sending it. So such a row is marked, but makes no event.
@@ -1874,6 +1899,20 @@ INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'check_default_type',
 
 -- ---- sql/install/capture/capture.sql
 
+CREATE OR REPLACE FUNCTION outbox.capture_check_condition(target regclass, trigger_name text, settings jsonb)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    unseen text := outbox.capture_unseen_columns(target, trigger_name, settings);
+BEGIN
+    IF unseen IS NOT NULL THEN
+        RAISE invalid_parameter_value USING
+            MESSAGE = format('the condition uses columns that the event does not carry: %s', unseen),
+            DETAIL = 'An update that changes only these columns would create no event, even if it meets the condition.',
+            HINT = 'To get its event, give unchanged_updates => true. Or name the columns that count in changed.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.capture_check_condition(regclass, text, jsonb) IS
+'part of outbox.capture(): fails if an update can meet the condition and create no event';
 CREATE OR REPLACE FUNCTION outbox.capture(
     target regclass, aggregate_type text DEFAULT NULL, aggregate_id text[] DEFAULT NULL,
     insert_event text DEFAULT NULL, update_event text DEFAULT NULL, delete_event text DEFAULT NULL,
@@ -2243,6 +2282,10 @@ CALL outbox.declare_reason('guard_broken', 'warning', found_by => 'outbox.rule_f
     section => 'Captured table changed', meaning => 'a guard no longer checks its table',
     remedy => 'See outbox.lint().');
 
+-- ---- sql/install/capture/lint.sql
+
+COMMENT ON FUNCTION outbox.lint_captures() IS 'part of outbox.lint(): what outbox.capture() warns of or refuses';
+
 -- ---- sql/install/capture/uncorrected.sql
 
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'capture_check_copy', NULL, '1.5.0');
@@ -2268,7 +2311,7 @@ DECLARE
 BEGIN
     -- pg_restore --clean and outbox.uncapture() send DROP TRIGGER. The other commands tear a database down.
     IF TG_TAG IN ('DROP TRIGGER', 'DROP SCHEMA', 'DROP OWNED', 'DROP EXTENSION')
-       OR current_setting('outbox.allow_reset', true) = 'on' THEN
+       OR TG_TAG = 'DROP TABLE' AND current_setting('outbox.allow_reset', true) = 'on' THEN
         RETURN;
     END IF;
     triggers := ARRAY(SELECT d.objid FROM pg_event_trigger_dropped_objects() d WHERE d.object_type = 'trigger');
@@ -2314,7 +2357,8 @@ COMMENT ON FUNCTION outbox.refuse_drop() IS
 CREATE EVENT TRIGGER outbox_refuse_drop ON sql_drop EXECUTE FUNCTION outbox.refuse_drop();
 ALTER EVENT TRIGGER outbox_refuse_drop ENABLE ALWAYS;
 COMMENT ON EVENT TRIGGER outbox_refuse_drop IS 'refuses to drop a captured or adopted table';
-CREATE FUNCTION outbox.protect_table(target regclass) RETURNS void LANGUAGE sql AS '';
+CREATE FUNCTION outbox.protect_table(target regclass) RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS '';
 COMMENT ON FUNCTION outbox.protect_table(regclass) IS 'does nothing, because an event trigger protects all tables';
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'protect_table', NULL, '2.0.0');
 

@@ -311,24 +311,19 @@ make_current_events(const OutboxRule *rule, OutboxOperation operation, const Out
 	return make_events(rule, operation, old, new);
 }
 
-/* Returns whether there is room to keep aggregates locked without an event. If not, it warns once in a transaction. */
-static bool
-may_keep_lock(const OutboxCapture *capture, const OutboxBorrowed *borrowed)
+/* Fails unless there is room to keep the borrowed aggregates locked without an event. */
+static void
+require_room_for_lock(const OutboxCapture *capture, const OutboxBorrowed *borrowed)
 {
-	static FullTransactionId warned_in;
-
 	/* The lock stays in any case if the transaction had it before, or if the projection has called enqueue(). */
 	if (borrowed->count == 0 || outbox_aggregate_lock_has_room() || outbox_aggregate_lock_has_event(borrowed->keys[0]))
-		return true;
-	if (!FullTransactionIdEquals(warned_in, GetTopFullTransactionId()))
-		ereport(WARNING,
-				(errcode(ERRCODE_OUT_OF_MEMORY),
-				 errmsg("projection %s cannot keep more aggregates locked", capture->projection),
-				 errdetail("If another transaction changes an aggregate that is left unlocked, an event that depends on both changes is not made."),
-				 errhint("Use smaller transactions, or raise \"outbox.max_open_aggregates\"."
-						 " If other rows never decide whether there is an event, and the function writes nothing, declare it STABLE.")));
-	warned_in = GetTopFullTransactionId();
-	return false;
+		return;
+	ereport(ERROR,
+			(errcode(ERRCODE_OUT_OF_MEMORY),
+			 errmsg("projection %s cannot keep more aggregates locked", capture->projection),
+			 errdetail("Without the lock, an event that also depends on another transaction's change would be lost."),
+			 errhint("Use smaller transactions, or raise \"outbox.max_open_aggregates\"."
+					 " If other rows never decide whether there is an event, and the function writes nothing, declare it STABLE.")));
 }
 
 /* A projection must see what the aggregate's previous writer has committed. So a volatile one runs under its lock. */
@@ -346,6 +341,8 @@ outbox_capture_events(const OutboxRule *rule, OutboxOperation operation, const O
 	borrowed = outbox_borrow(capture->aggregate_type, id, old != NULL && new != NULL ? outbox_key_text(&rule->key, new) : id);
 	out = make_current_events(rule, operation, old, new);
 	/* If other rows may have decided against an event, the next writer's projection must see this change. */
-	outbox_give_back(&borrowed, out.count > 0 || (out.used_tables && may_keep_lock(capture, &borrowed)));
+	if (out.count == 0 && out.used_tables)
+		require_room_for_lock(capture, &borrowed);
+	outbox_give_back(&borrowed, out.count > 0 || out.used_tables);
 	return out;
 }

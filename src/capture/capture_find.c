@@ -194,12 +194,11 @@ search_table(Search *search, Oid relid, bool enforced)
 	table_close(table, NoLock);
 }
 
-/* Returns false if it gives up, so that a statement does not scan the table for each of its rows. */
-static bool
+/* Fails rather than let a statement scan the table for each of its rows. */
+static void
 search_partitions(Search *search, Oid top)
 {
 	static FullTransactionId credited;
-	static FullTransactionId warned;
 	Oid			own = search->rule->relid; /* which the list of partitions omits while it is being detached */
 	ListCell   *cell;
 
@@ -218,16 +217,12 @@ search_partitions(Search *search, Oid top)
 			continue;
 		search_table(search, lfirst_oid(cell), false);
 	}
-	if (credit < 0 && !FullTransactionIdEquals(warned, credited))
-	{
-		warned = credited;
-		ereport(WARNING,
-				(errcode(ERRCODE_WARNING),
+	if (credit < 0)
+		ereport(ERROR,
+				(errcode(ERRCODE_PROGRAM_LIMIT_EXCEEDED),
 				 errmsg("could not check the order of the events of table \"%s\"", get_rel_name(search->rule->root)),
-				 errdetail("Looking up its changed rows takes too long. If rows have replaced each other, their last events may be wrong."),
+				 errdetail("Looking up its changed rows takes too long. If rows have replaced each other, their last events would be wrong."),
 				 errhint("Create an index on the columns of the aggregate id.")));
-	}
-	return credit >= 0;
 }
 
 /* Records a move that a capture has reported. The new row is NULL if that was a delete. */
@@ -334,13 +329,13 @@ outbox_capture_find(const OutboxRule *rule, const OutboxRowData *row, bool remov
 	if (search.count > 0)
 		return OUTBOX_FOUND_SAME;
 	search.columns = identity->unenforced;
-	if (search.columns != NULL && !search_partitions(&search, identity->top))
-		return OUTBOX_FOUND_UNKNOWN;
+	if (search.columns != NULL)
+		search_partitions(&search, identity->top);
 	/* The move may have changed the unique columns, too. */
 	if (moved && search.count == 0 && search.columns != NULL)
 	{
 		search = (Search) {rule, row, rule->key.columns, present};
-		(void) search_partitions(&search, identity->top);
+		search_partitions(&search, identity->top);
 	}
 	return search.count == 0 || is_ambiguous(&search) || present->command == InvalidCommandId ? found : OUTBOX_FOUND_OTHER;
 }

@@ -295,6 +295,9 @@ sub capture
 	  'header_columns => ' . one_of((q{'{"label": "label"}'}) x 4, q{'{}'}, q{'{"a": "n", "A": "n"}'}),
 	  q{version_column => 'n'}, 'replicated => true',
 	  q{dataschema => 'urn:' || repeat('x', } . one_of(1, 1, 1, 2000) . ')';
+
+	# Some labels are no valid subject or header.
+	push @options, q{on_drift => 'warning'} if grep { /label/ } @options;
 	my $key = $self->{names_aggregate} ? 'id' : $self->{key};
 	my $arguments = join(', ', $payload{ $self->{payload} } // (), @options, q{on_truncate => 'event'},
 		$self->{is_projected} ? () : $self->_like_copy, $self->{has_idle_condition} ? q{condition => 'holds(1)'} : (),
@@ -331,7 +334,7 @@ sub other_capture
 	my $condition = one_of('NEW.twice > OLD.twice', 'holds(NEW.twice)', 'NEW.n > 3');
 
 	return q{SELECT outbox.capture('t', 'other', '{id}', name => 'other', update_event => 'grew', }
-	  . "columns => '{id}', on_truncate => 'event', condition => '$condition')";
+	  . "columns => '{id}', on_truncate => 'event', condition => '$condition', unchanged_updates => true)";
 }
 
 # A capture of one kind of change, in the same aggregate.
@@ -367,10 +370,12 @@ sub business_capture
 		one_of(("'t', '{$self->{key}}'") x 3, q{'deal', '{id}'}), "name => 'business_$number'",
 		(map { "${_}_event => '$type{$_}'" } split(/ /, $operations)), q{truncate_event => 'emptied'},
 		$is_projected ? "projection => 'app.$self->{alarm}'" : @{ one_of(@payloads) });
+	my $has_condition = chance(0.4);
 
-	push @arguments, "condition => '" . _condition($operations) . "'" if chance(0.4);
+	# capture() refuses a condition on columns that the event lacks, unless the call says which updates count.
+	push @arguments, "condition => '" . _condition($operations) . "'" if $has_condition;
 	push @arguments, one_of(q{changed => '{n}'}, q{changed => '{zone,basket}'}, 'unchanged_updates => true')
-	  if $operations =~ /update/ && chance(0.6);
+	  if $operations =~ /update/ && (chance(0.6) || $has_condition);
 	return _for_tables([ 'outbox.capture(c, ' . join(', ', @arguments) . ')' ], @{ $self->{tables} });
 }
 

@@ -128,13 +128,14 @@ DECLARE
     unseen text := outbox.capture_unseen_columns(target, trigger_name, settings);
 BEGIN
     IF unseen IS NOT NULL THEN
-        RAISE WARNING 'the condition uses columns that the event does not carry: %', unseen
-            USING DETAIL = 'An update that changes only these columns creates no event, even if it meets the condition.',
-                  HINT = 'To get its event, give unchanged_updates => true. Or name the columns that count in changed.';
+        RAISE invalid_parameter_value USING
+            MESSAGE = format('the condition uses columns that the event does not carry: %s', unseen),
+            DETAIL = 'An update that changes only these columns would create no event, even if it meets the condition.',
+            HINT = 'To get its event, give unchanged_updates => true. Or name the columns that count in changed.';
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.capture_check_condition(regclass, text, jsonb) IS
-'part of outbox.capture(): warns if an update can meet the condition and create no event';
+'part of outbox.capture(): fails if an update can meet the condition and create no event';
 
 -- outbox_settings_money_locale() is the same for triggers, and says why.
 CREATE FUNCTION outbox.money_locale()

@@ -12,7 +12,7 @@ DECLARE
 BEGIN
     -- pg_restore --clean and outbox.uncapture() send DROP TRIGGER. The other commands tear a database down.
     IF TG_TAG IN ('DROP TRIGGER', 'DROP SCHEMA', 'DROP OWNED', 'DROP EXTENSION')
-       OR current_setting('outbox.allow_reset', true) = 'on' THEN
+       OR TG_TAG = 'DROP TABLE' AND current_setting('outbox.allow_reset', true) = 'on' THEN
         RETURN;
     END IF;
     triggers := ARRAY(SELECT d.objid FROM pg_event_trigger_dropped_objects() d WHERE d.object_type = 'trigger');
@@ -61,6 +61,7 @@ ALTER EVENT TRIGGER outbox_refuse_drop ENABLE ALWAYS;
 COMMENT ON EVENT TRIGGER outbox_refuse_drop IS 'refuses to drop a captured or adopted table';
 
 -- outbox.adopt() and outbox.unadopt() are the same in both editions, and only the kit's have work to do here.
-CREATE FUNCTION outbox.protect_table(target regclass) RETURNS void LANGUAGE sql AS '';
+CREATE FUNCTION outbox.protect_table(target regclass) RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS '';
 COMMENT ON FUNCTION outbox.protect_table(regclass) IS 'does nothing, because an event trigger protects all tables';
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'protect_table', NULL, '2.0.0');

@@ -16,6 +16,7 @@ END $$;
 COMMENT ON FUNCTION outbox.lint_projections() IS 'part of outbox.lint(): projections that make writers wait';
 
 -- Migration tools hide the notices and warnings of capture(), so this repeats those that can lose an event.
+-- A condition that capture() refuses can come from a dump, an update, or a column that was added later.
 -- outbox.lint_copies() repeats the warning about stale copies.
 CREATE FUNCTION outbox.lint_captures(
     OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
@@ -52,4 +53,4 @@ BEGIN
     WHERE r.kind = 'capture' AND c.use = 'projection' AND p.provolatile = 'v'
       AND outbox.projection_names_aggregates(p.oid);
 END $$;
-COMMENT ON FUNCTION outbox.lint_captures() IS 'part of outbox.lint(): what outbox.capture() warns of';
+COMMENT ON FUNCTION outbox.lint_captures() IS 'part of outbox.lint(): what outbox.capture() warns of or refuses';

@@ -159,11 +159,6 @@ RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     has_only_others boolean;
 BEGIN
-    IF preset IN ('masstransit', 'wolverine') AND has_preset_condition THEN
-        RAISE NOTICE 'preset "%" forwards commands as well as events', preset USING
-            DETAIL = 'By default a forwarded row is deleted, so its message may never reach the bus.',
-            HINT = 'Name the messages that move in a condition, as docs/migrating.md shows.';
-    END IF;
     IF preset = 'masstransit' THEN
         RAISE NOTICE 'MassTransit''s table OutboxState grows while its delivery service is off'
             USING HINT = 'Schedule the clean-up in docs/reference/frameworks.md, "MassTransit".';

@@ -40,8 +40,9 @@ like(error_of("CALL outbox.backfill('small', $_->[0])"), $_->[1], "refused: $_->
   foreach [ 'rate => 0', qr/rate must/ ], [ 'batch_size => 0', qr/batch_size must/ ], [ q{'x'}, qr/no capture/ ],
   [ q{condition => 'true'}, qr/does not support/ ];
 
-app(q{CREATE TABLE hidden (id int PRIMARY KEY, code text UNIQUE);
-	SELECT outbox.capture('hidden', 'hidden', '{code}', columns => '{code}')});
+app(q{CREATE TABLE hidden (id int PRIMARY KEY, code text UNIQUE NOT NULL);
+	SELECT outbox.capture('hidden', 'hidden', '{code}', columns => '{code}');
+	ALTER TABLE hidden ALTER code DROP NOT NULL});
 like(error_of(q{CALL outbox.backfill('hidden')}), qr/leaves out the key column "id"/,
 	'it refuses a key that could move a row past it without an event');
 like(error_of(q{ALTER TABLE hidden ALTER code SET NOT NULL; CALL outbox.backfill('hidden')}), qr/is done/,

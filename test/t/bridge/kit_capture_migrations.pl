@@ -152,13 +152,13 @@ is(app($capture) . problem(), '', 'until the capture has that key');
 
 my $by_index = q{SELECT outbox.capture('t', aggregate_id => '{id}')};
 my $nullable = "$fresh; SELECT outbox.uncapture('t'); ALTER TABLE t DROP CONSTRAINT t_pkey, ALTER id DROP NOT NULL";
-like(messages('app', "$nullable, ADD UNIQUE (id); $by_index"), qr/WARNING: .* can be null.*HINT: .*NOT NULL/s,
-	'capture() warns of a unique index that allows NULL');
+like(messages('app', "$nullable, ADD UNIQUE (id); $by_index"), qr/ERROR: .* can be null.*HINT: .*NOT NULL/s,
+	'capture() refuses a unique index that allows NULL');
 is(messages('app', "ALTER TABLE t ALTER id SET NOT NULL; $by_index") . problem(), '', 'until the hint is followed');
 is(messages('app', "$nullable, ADD UNIQUE NULLS NOT DISTINCT (id); $by_index") . problem(),
-	'', 'an index that allows only one NULL needs no warning');
+	'', 'an index that allows only one NULL will do');
 like(messages('app', "$nullable, ADD UNIQUE (id), ADD PRIMARY KEY (v); $by_index"),
-	qr/can be null/, 'capture() also warns beside a primary key');
+	qr/ERROR: .* can be null/, 'capture() also refuses it beside a primary key');
 
 app("$fresh; CREATE TABLE u (PRIMARY KEY (id)) INHERITS (t)");
 like(problem(), qr/inherits from it/, 'health() reports a child, whose rows fire no trigger of the parent');

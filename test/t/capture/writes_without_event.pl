@@ -133,13 +133,13 @@ sub check_bulk_update
 	error_in($writer, q{LOAD 'outbox'});
 	foreach my $round (1, 2)
 	{
-		error_in($writer, q{BEGIN; UPDATE lines SET note = 'reads' WHERE id = 100;
-			UPDATE lines SET note = 'reads' WHERE id > 50000; UPDATE lines SET note = 'reads' WHERE id = 200});
-		is(join(', ', map { "$_->{S} $_->{C}" } $writer->reports), 'WARNING 53200',
-			'... a bulk update whose projection reads tables succeeds with one warning');
-		ok(is_locked(50) && !is_locked(100), '... keeps only its first locks');
-		is(error_in(session(), 'BEGIN; UPDATE lines SET n = n + 1 WHERE id BETWEEN 1000 AND 1900; ROLLBACK'), '',
-			'... and leaves room for the events of others');
+		like(error_in($writer, q{UPDATE lines SET note = 'reads' WHERE id = 100 OR id > 50000}),
+			qr/cannot keep more aggregates locked.*smaller transactions/s,
+			'... a bulk update fails if its projection reads tables, and cannot keep its locks');
+		ok(!is_locked(50), '... and keeps no lock');
+		is(error_in($writer, q{BEGIN; UPDATE lines SET note = 'reads' WHERE id = 100 OR id > 59990}), '',
+			'... a smaller one passes');
+		ok(is_locked(50), '... with its locks');
 		error_in($writer, 'ROLLBACK');
 	}
 	return;

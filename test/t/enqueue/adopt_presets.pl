@@ -18,9 +18,9 @@ my ($old_listener, $listener) = map { "org.springframework.modulith.events.suppo
 my %adopt = (
 	spring => q{'spring-modulith'},
 	own_listener => q{'spring-modulith', condition => 'listener_id = ''own'''},
-	wolverine => q{'wolverine'},
+	wolverine => q{'wolverine', condition => 'true'},
 	polled => q{'pg-transactional-outbox'},
-	'"OutboxMessage"' => q{'masstransit'},
+	'"OutboxMessage"' => q{'masstransit', condition => 'true'},
 	with_headers => q{'debezium', headers => 'metadata'},
 	plain => q{'debezium'});
 
@@ -109,10 +109,12 @@ is(forwarded("DELETE FROM spring WHERE event_type = 'done'; " . $catch_up =~ s/e
 
 # --- Wolverine
 
-like(error_of('BEGIN; ' . adopt('wolverine')), qr/NOTICE:.*commands/, 'adopt() says that it takes commands too');
-is(error_of('BEGIN; ' . adopt('wolverine', q{condition => 'true'})), '', '... unless it has a condition');
-is(linted('commands', adopt('wolverine')), 'wolverine', 'lint() says so too');
-is(linted('commands', adopt('wolverine', $_)), '', "... but not with $_")
+my $bare = q{SELECT outbox.adopt('wolverine', 'wolverine'};
+my ($all) = error_of("$bare)") =~ /ERROR:.*commands.*(condition => \S+)\./s;
+ok($all, 'adopt() refuses to take commands by default');
+is(error_of("BEGIN; $bare, $all)"), '', '... but does with the condition of its hint');
+is(linted('commands', "$bare, $all)"), 'wolverine', 'lint() reports that');
+is(linted('commands', "$bare, $_)"), '', "... but not $_")
   foreach q{condition => 'message_type = ''a'''}, q{mark => ''};
 my $envelopes = q{INSERT INTO wolverine VALUES ('late', '2020-01-01'), ('timely', '2999-01-01'), ('lasting', NULL)};
 is(sql("$envelopes; " . adopt('wolverine')), 2, 'adopt() does not count an expired row');
@@ -138,7 +140,7 @@ sql(q{SELECT outbox.unadopt('wolverine'); ALTER TABLE "OutboxMessage" ADD "Reque
 is(linted('commands', adopt('"OutboxMessage"')), '"OutboxMessage"', 'lint() says that the preset takes commands');
 
 my ($clean_up) = grep { /^DELETE/ } map { $_->{text} } blocks('docs/reference/frameworks.md');
-like(error_of(adopt('"OutboxMessage"', q{condition => '"MessageType" <> ''kept'''})),
+like(error_of(adopt('"OutboxMessage"') =~ s/'true'/'"MessageType" <> ''kept'''/r),
 	qr/NOTICE:.*OutboxState/, 'adopt() asks for the clean-up');
 is(linted('commands'), '', 'with a condition, lint() does not speak of commands');
 my @saves = map {

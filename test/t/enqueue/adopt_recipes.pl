@@ -39,6 +39,15 @@ sub adopted
 	return \@lines;
 }
 
+# Returns the call that adopts MassTransit's table with the condition that the refusal's hint names.
+sub with_commands
+{
+	my $call = q{SELECT outbox.adopt('"OutboxMessage"', 'masstransit'};
+	my ($condition) = error_of("$call)") =~ /^HINT: .*(condition => .*)\.$/m;
+
+	return "$call, $condition)";
+}
+
 sub check_masstransit
 {
 	my $insert = <<'SQL';
@@ -65,7 +74,7 @@ SQL
 		[ 'own 7 7 own own 7 7 own', 'Response Response ShipOrder ShipOrder' ],
 		'MassTransit keeps commands and responses, and the due events of an order are one aggregate');
 
-	my $preset = adopted(q{SELECT outbox.adopt('"OutboxMessage"', 'masstransit')}, $insert, $aggregate, $left);
+	my $preset = adopted(with_commands(), $insert, $aggregate, $left);
 	is($preset->[0], 'own a a b c own a a b c', 'with the preset alone, a scheduled message holds up no other');
 	is($preset->[1], 'Response Response', '... and responses stay on the bus');
 	return;
@@ -102,7 +111,7 @@ sub consumer_saves
 sub check_masstransit_consumers
 {
 	my ($call) = documented('"OutboxMessage"');
-	my $preset = q{SELECT outbox.adopt('"OutboxMessage"', 'masstransit')};
+	my $preset = with_commands();
 	my $left = q{SELECT substring("DestinationAddress", 'localhost/(\w+)') FROM "OutboxMessage"};
 	my $answering = consumer_saves({}, { response => 1 });
 
