@@ -241,11 +241,11 @@ insert_rows(Table *table)
 	OutboxClickhouse *server = &table->server;
 	OutboxArchiveRows *rows = table->rows;
 	int64		after = rows->last_position;
+	const char *more_columns = psprintf("%s%s", rows->with_streams ? ", stream" : "", rows->note_count > 0 ? ", takeovers" : "");
 	bool		good;
 
 	table->insert.length = 0;
-	outbox_buffer_put_text(&table->insert, psprintf("INSERT INTO %s (" ARCHIVE_COLUMNS "%s%s) FORMAT TabSeparated\n", server->table,
-													rows->with_streams ? ", stream" : "", rows->note_count > 0 ? ", takeovers" : ""));
+	outbox_buffer_put_text(&table->insert, psprintf("INSERT INTO %s (" ARCHIVE_COLUMNS "%s) FORMAT TabSeparated\n", server->table, more_columns));
 	while (table->insert.length < INSERT_BYTES && outbox_archive_rows_next(rows))
 		outbox_buffer_put(&table->insert, rows->buffer.data, rows->buffer.length);
 	if (table->insert.no_memory)

@@ -64,7 +64,8 @@ publish('b');
 
 my $time = is_refused(qr/different protocols/, 'an older kit refuses the request, and does not take it for a read');
 is(replayed("from_time => $time,"), 'b', 'the time in the hint works');
-is(replayed(''), 'b', 'a replay without a start still covers the log');
+is((sqlstates($new, 'postgres', q{SELECT outbox.replay(target_stream => 'OUTBOX')}))[0][0], 'P0002',
+	'a replay without a start is refused too');
 
 run_kit($source);
 publish('c');
