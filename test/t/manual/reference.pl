@@ -8,6 +8,7 @@ use OutboxDocs;
 use OutboxNode;
 use OutboxSource;
 use OutboxSql;
+use OutboxStreams qw(ask);
 use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
@@ -213,7 +214,11 @@ foreach my $page ((grep { !/outside-relays/ } @pages), 'docs/reference/outside-r
 			  . join('', map { "SELECT outbox.grant_$_('$_');" } @kinds));
 	}
 	run_example($page, $db, $_) foreach @examples;
+	my @consumers = split(/\n/, sql_in($db, q{SELECT stream || '.' || durable FROM outbox.subscriptions}));
+
 	sql("DROP DATABASE $db WITH (FORCE)");
+	# The next page may use the same names.
+	ask($nats, "CONSUMER.DELETE.$_") foreach @consumers;
 }
 check_no_crash($node);
 done_testing();
