@@ -1004,6 +1004,47 @@ COMMENT ON COLUMN outbox.routes.stream_config IS
 'fields that replace those of outbox.stream_config when a stream is created';
 COMMENT ON COLUMN outbox.routes.routed_by IS 'who called outbox.route()';
 COMMENT ON COLUMN outbox.routes.routed_at IS 'when the route was made or last changed';
+CREATE OR REPLACE FUNCTION outbox.warn_of_overtaking(aggregate_type text, old_streams text[]) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    unrouted text[] := ARRAY[current_setting('outbox.stream', true)];
+    new_streams text[] := (SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type);
+    behind text;
+    problem text;
+    cause text;
+BEGIN
+    old_streams := coalesce(old_streams, unrouted);
+    IF old_streams = coalesce(new_streams, unrouted) THEN
+        RETURN;
+    END IF;
+    -- Only a subscription that is connected knows that nothing waits for it.
+    SELECT string_agg(s.stream || '/' || s.durable, ', ' ORDER BY s.stream, s.durable) INTO behind
+    FROM outbox.subscription s LEFT JOIN outbox.subscription_states() w ON w.id = s.id
+    WHERE s.ordered AND s.stream = ANY (old_streams)
+      AND ((NOT s.paused AND w.state = 'active' AND w.pending = 0 AND w.held = 0) IS NOT TRUE
+           OR EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = s.id));
+    IF behind IS NULL THEN
+        RETURN;
+    END IF;
+    problem := format('events of type "%s" may be handled out of order', aggregate_type);
+    cause := format('Aggregates move to other streams, but these subscriptions may still have older events to '
+                    'handle: %s.', behind);
+    -- A migration may route a new type before its subscriptions have ever connected.
+    IF NOT EXISTS (SELECT FROM outbox.pauses p
+                   WHERE p.subject IS NULL AND coalesce(p.aggregate_type, aggregate_type) = aggregate_type)
+        AND EXISTS (SELECT FROM outbox.log l WHERE l.aggregate_type = aggregate_type)
+    THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = problem, DETAIL = cause,
+            HINT = format('Run SELECT outbox.pause(%1$L); wait until they have caught up, repeat this call, and run '
+                          'SELECT outbox.resume(%1$L); See docs/routes.md.', aggregate_type);
+    END IF;
+    RAISE WARNING USING MESSAGE = problem, DETAIL = cause,
+        HINT = 'If the type has had events, keep it paused until they have caught up. See docs/routes.md.';
+END $$;
+COMMENT ON FUNCTION outbox.warn_of_overtaking IS
+'part of outbox.route() and unroute(): refuses that aggregates leave a stream on which an ordered subscription is
+behind. It only warns if their type is paused, or has no events';
 CREATE OR REPLACE FUNCTION outbox.route(
     aggregate_type text, stream text, subject_template text DEFAULT NULL, partitions integer DEFAULT 1, stream_config jsonb DEFAULT NULL)
 RETURNS text[] LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -1038,10 +1079,25 @@ BEGIN
     INSERT INTO outbox.routing SELECT wanted.*;
     PERFORM outbox.check_route_fits(wanted);
     PERFORM outbox.warn_of_old_streams(replaced);
-    PERFORM outbox.warn_of_overtaking(aggregate_type, old_streams);
     PERFORM outbox.note_route_of_spare();
+    PERFORM outbox.warn_of_overtaking(aggregate_type, old_streams);
     PERFORM outbox.tell_relays();
     RETURN (SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type);
+END $$;
+CREATE OR REPLACE FUNCTION outbox.unroute(aggregate_type text) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    old_streams text[] := (SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type);
+BEGIN
+    DELETE FROM outbox.routing r WHERE r.aggregate_type = aggregate_type;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.note_route_of_spare();
+    PERFORM outbox.warn_of_overtaking(aggregate_type, old_streams);
+    PERFORM outbox.tell_relays();
+    RETURN true;
 END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'route', '1.1.0'), ('operator', 'EXECUTE', 'unroute', '1.1.0'), ('monitor', 'SELECT', 'routes', '1.1.0'),
@@ -2648,8 +2704,12 @@ BEGIN
         RAISE insufficient_privilege USING MESSAGE = 'the subscription belongs to another role',
             HINT = 'Use its role. If that was renamed, a superuser must set run_as with outbox.alter_subscription().';
     ELSIF subject IS NULL AND filter <> '' THEN
-        RAISE WARNING 'subscription %/% loses its subject filter "%"', stream, durable, filter
-            USING HINT = 'Pass subject again, or change single options with outbox.alter_subscription().';
+        RAISE object_not_in_prerequisite_state
+            USING MESSAGE = format('subscription %s/%s would lose its subject filter "%s"', stream, durable, filter),
+            DETAIL = 'Its handler would get the messages of all subjects.',
+            HINT = format('Pass subject again. To remove the filter, first run '
+                          'SELECT outbox.alter_subscription(%L, %L, subject => '''');',
+                          coalesce(route, stream), durable);
     END IF;
     PERFORM outbox.check_order(s) FROM outbox.subscription s
     WHERE s.stream = stream AND s.durable = durable AND s.poison_policy = 'block';

@@ -157,10 +157,19 @@ sub route
 	my ($self, $type, $partitions) = @_;
 
 	$self->{routes}{$type}{$partitions} = 1;
-	$self->sql(
+	my $call =
 		  $partitions > 1 ? "SELECT outbox.route('$type', 'PARTS', partitions => $partitions)"
 		: $partitions ? "SELECT outbox.route('$type', 'SPARE')"
-		: "SELECT outbox.unroute(aggregate_type) FROM outbox.routes WHERE aggregate_type = '$type'");
+		: "SELECT outbox.unroute(aggregate_type) FROM outbox.routes WHERE aggregate_type = '$type'";
+
+	# No subscription is waited for, so the pause ends before it commits. A pause of another fault stays.
+	$self->sql(qq{DO \$\$
+		DECLARE
+			is_ours boolean := outbox.pause('$type');
+		BEGIN
+			PERFORM FROM ($call) changed;
+			PERFORM outbox.resume('$type') WHERE is_ours;
+		END \$\$});
 	return;
 }
 

@@ -221,6 +221,8 @@ sub subscribe
 		SET ROLE app;
 		BEGIN;
 		CREATE OR REPLACE FUNCTION handle_$stream(m outbox.message) RETURNS regclass RETURN handle(m)::regclass;
+		SELECT outbox.alter_subscription(stream, durable, subject => '') FROM outbox.subscriptions
+		WHERE stream = '$stream' AND subject IS NOT NULL;
 		SELECT outbox.subscribe('$stream', 'd', 'handle_$stream', $subject, ordered => $case->{ordered} = 1,
 			max_attempts => $case->{max_attempts}, batch_size => $case->{batch_size});
 		SELECT outbox.alter_subscription('$stream', 'd', poison_policy => '$case->{policy}');

@@ -124,8 +124,12 @@ BEGIN
         RAISE insufficient_privilege USING MESSAGE = 'the subscription belongs to another role',
             HINT = 'Use its role. If that was renamed, a superuser must set run_as with outbox.alter_subscription().';
     ELSIF subject IS NULL AND filter <> '' THEN
-        RAISE WARNING 'subscription %/% loses its subject filter "%"', stream, durable, filter
-            USING HINT = 'Pass subject again, or change single options with outbox.alter_subscription().';
+        RAISE object_not_in_prerequisite_state
+            USING MESSAGE = format('subscription %s/%s would lose its subject filter "%s"', stream, durable, filter),
+            DETAIL = 'Its handler would get the messages of all subjects.',
+            HINT = format('Pass subject again. To remove the filter, first run '
+                          'SELECT outbox.alter_subscription(%L, %L, subject => '''');',
+                          coalesce(route, stream), durable);
     END IF;
     PERFORM outbox.check_order(s) FROM outbox.subscription s
     WHERE s.stream = stream AND s.durable = durable AND s.poison_policy = 'block';

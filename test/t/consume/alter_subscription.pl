@@ -63,6 +63,13 @@ is(shown("$options, state"), 'outbox.>|public.other|service|f|3|00:00:05|7|skip|
 is(sql(q{SELECT count(*) FROM outbox.inbox WHERE consumer = 'billing'}), 1, 'the new inbox knows what was handled');
 as_service(q{SELECT outbox.subscribe('OUTBOX', 'd', 'public.other', subject => 'outbox.>')});
 is(shown($options), 'outbox.>|public.other|service|t|10|00:00:30|100|skip|billing|t', 'subscribe() leaves the options that it lacks');
+
+my $unfiltered = q{SELECT outbox.subscribe('OUTBOX', 'd', 'public.other', run_as => 'service');};
+my ($remove_filter) = ($node->psql($db, "BEGIN; $unfiltered ROLLBACK"))[2] =~ /ERROR: .*HINT: .*(SELECT .*?;)/s;
+
+ok(defined($remove_filter), 'subscribe() without a subject does not remove the filter');
+like(sql("BEGIN; $remove_filter $unfiltered SELECT subject IS NULL FROM outbox.subscriptions; ROLLBACK"), qr/^t\z/m,
+	'its hint does');
 as_service(alter(q{subject => '', inbox => ''}));
 is(shown('subject, inbox'), '|OUTBOX/d', 'an empty text restores the default');
 like(($node->psql($db, alter('from_now => true')))[2], qr/WARNING: +from_now/, 'from_now does not move a subscription in silence');
@@ -99,8 +106,8 @@ is(shown('poison_policy'), "park\npark", 'partitions have the default policy');
 as_service(q{
 	SELECT outbox.alter_subscription('ORDERS', 'd', subject => 'orders.*.order.>', poison_policy => 'block', inbox => 'billing')});
 is(shown('subject, poison_policy'), "orders.0.order.>|block\norders.1.order.>|block", 'all partitions are changed');
-sql(q{SELECT outbox.route('order', 'ORDERS', partitions => 3)});
-as_service(q{SELECT outbox.subscribe('ORDERS', 'd', 'public.handle')});
+sql(q{SELECT outbox.pause('order'); SELECT outbox.route('order', 'ORDERS', partitions => 3)});
+as_service(q{SELECT outbox.subscribe('ORDERS', 'd', 'public.handle', subject => 'orders.*.order.>')});
 is(shown('poison_policy, inbox'), join("\n", ('block|billing') x 3), 'a new partition gets the options of the others');
 
 done_testing();

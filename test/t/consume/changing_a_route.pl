@@ -1,5 +1,5 @@
-# Changing a route warns while an ordered subscription is behind on a stream that aggregates leave,
-# and the manual's steps keep their order.
+# Changing a route is refused while an ordered subscription is behind on a stream that aggregates leave, unless their
+# type is paused. The manual's steps keep their order.
 use strict;
 use warnings;
 
@@ -23,6 +23,15 @@ sub warned_of
 
 	die $messages if $code != 0;
 	return $messages =~ /WARNING: .*out of order\n(DETAIL: .*)/ ? join(' ', $1 =~ m{\w+/\w+}g) : '';
+}
+
+# Returns the subscriptions for which an operator's call is refused.
+sub refused_for
+{
+	my ($call) = @_;
+	my $messages = error_of("SET ROLE operator; BEGIN; SELECT outbox.$call; ROLLBACK");
+
+	return $messages =~ /ERROR: .*out of order\n(DETAIL: .*)/ ? join(' ', $1 =~ m{\w+/\w+}g) : $messages;
 }
 
 # The aggregate of each of the four partitions gets an event.
@@ -63,7 +72,7 @@ sql(q{INSERT INTO failing VALUES ('ORDERS_3', 'lock_not_available')});
 place(2);
 await('SELECT count(*) = 7 FROM effects');
 await(q{SELECT bool_and(held = (stream = 'ORDERS_3')::integer) FROM outbox.subscriptions});
-is(warned_of($_), 'ORDERS_3/d', "a partition is behind: $_ warns")
+is(refused_for($_), 'ORDERS_3/d', "a partition is behind: $_ is refused")
   foreach $fewer, q{route('order', 'ORDERS', partitions => 5)}, q{route('order', 'OTHER')}, q{unroute('order')};
 is(warned_of($_), '', "no aggregate leaves it: $_ does not")
   foreach q{route('order', 'ORDERS', partitions => 4, stream_config => '{"max_msgs": 9}')}, q{route('invoice', 'BILLING')};
@@ -71,22 +80,26 @@ is(warned_of($_), '', "no aggregate leaves it: $_ does not")
 sql(q{UPDATE failing SET code = 'raise_exception'});
 await('SELECT count(*) = 1 FROM outbox.parked_messages');
 await_idle();
-is(warned_of($fewer), 'ORDERS_3/d', 'a parked message counts, too');
+is(refused_for($fewer), 'ORDERS_3/d', 'a parked message counts, too');
 
-sql(q{SELECT outbox.pause('order')});
+my ($pause, $resume) = error_of("SELECT outbox.$fewer") =~ /(SELECT outbox\.\w+\('order'\));/g;
+
+ok(defined($resume), 'the hint pauses and resumes the type');
+sql($pause);
+is(warned_of($fewer), 'ORDERS_3/d', 'while the type is paused, the call only warns');
 sql(q{DELETE FROM failing; SELECT outbox.retry_parked('ORDERS', 'd')});
 await('SELECT count(*) = 8 FROM effects');
 await_idle();
 is(warned_of($fewer), '', 'the type is paused and the subscription has caught up: no warning');
 sql("SELECT outbox.$fewer");
 place(3);
-sql(q{SELECT outbox.resume('order')});
+sql($resume);
 await('SELECT count(*) = 12 FROM effects');
 is(sql(q{SELECT DISTINCT string_agg(version::text, ' ' ORDER BY n) FROM effects GROUP BY id}), '1 2 3', 'and each aggregate is in order');
 
 sql(q{SELECT outbox.unsubscribe('ORDERS', 'd'); SELECT outbox.subscribe('OUTBOX', 'e', 'public.handle', ordered => false), outbox.subscribe('OUTBOX', 'f', 'public.handle');
 	SELECT outbox.pause_subscription('OUTBOX', 'e'), outbox.pause_subscription('OUTBOX', 'f')});
-is(warned_of(q{route('invoice', 'BILLING')}), 'OUTBOX/f', 'a first route warns of the default stream\'s ordered subscription that does not know its backlog');
+is(warned_of(q{route('invoice', 'BILLING')}), 'OUTBOX/f', 'a type without events only warns of the default stream\'s ordered subscription that does not know its backlog');
 
 check_no_crash($node);
 done_testing();

@@ -190,9 +190,9 @@ sub begin_cases
 	{
 		my $said = subscribe($case, 'NULL');
 
-		is_deeply([ map { !!($said =~ $_) } qr/ERROR/, qr/WARNING.*other\.>/, qr/WARNING.*$case->{policy}/ ],
-			[ !1, $case->{wrong_filter}, !$case->{ordered} && $case->{policy} ne 'skip' ],
-			"$case->{stream}: warnings name a filter that goes, and a policy without order") or diag($said);
+		is_deeply([ map { !!($said =~ $_) } qr/ERROR/, qr/WARNING.*$case->{policy}/ ],
+			[ !1, !$case->{ordered} && $case->{policy} ne 'skip' ],
+			"$case->{stream}: a warning names a policy without order") or diag($said);
 	}
 	end_outside($nats, $_) foreach with_rival('outside', @cases);
 	return;

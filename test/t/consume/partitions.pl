@@ -79,7 +79,8 @@ foreach my $call (q{pause_subscription('ORDERS', 'd')}, q{unsubscribe('ORDERS', 
 # ---------------------------------------------------------------- more partitions
 
 is(health(), '', 'health() misses no partition');
-sql(q{SELECT outbox.route('order', 'ORDERS', partitions => 3)});
+sql(q{SELECT outbox.pause('order'); SELECT outbox.route('order', 'ORDERS', partitions => 3);
+	SELECT outbox.resume('order')});
 like(health(), qr/^subscription ORDERS\/d does not read ORDERS_2,/, 'until the route gets another one');
 like(health(), qr/\|Wait until .* caught up.*repeat the call.*options that you have changed/,
 	'the remedy neither overtakes older events nor brings back an earlier filter');
@@ -87,7 +88,7 @@ place_orders(20, 'shipped');
 my $batch = sql(q{SELECT batch_id FROM outbox.replay(event_type => 'placed', dry_run => false)});
 ok(wait_for_query($node, $db, "SELECT state FROM outbox.replays WHERE batch_id = '$batch'", expected => 'done'), 'old events are sent again, many to other partitions');
 place_orders(20, 'delivered');
-as_service(q{SELECT outbox.subscribe('ORDERS', 'd', 'public.handle', from_now => true)});
+as_service(q{SELECT outbox.subscribe('ORDERS', 'd', 'public.handle', 'orders.*.order.>', from_now => true)});
 is(health(), '', 'subscribing again adds the partition');
 ok(wait_for_query($node, $db, q{SELECT count(*) FROM effects JOIN outbox.events USING (event_id) WHERE event_type = 'delivered'}, expected => 20), 'and the last events are handled');
 is(sql('SELECT count(*), count(DISTINCT event_id) FROM effects'), '120|120', 'no event is skipped, and none is handled again in its new partition');
@@ -102,7 +103,8 @@ refused(q{SELECT outbox.subscribe_partitions('ORDERS', 'd', 'public.handle', 1)}
 my $keeps_options = qr/without from_now\. In the same transaction, restore .*alter_subscription/;
 like(error_of(q{SELECT outbox.subscribe_partitions('ORDERS', 'd', 'public.handle', 1)}), $keeps_options,
 	'the hint for a change to one stream keeps the poison policy and the inbox');
-like(sql(q{BEGIN; SELECT outbox.route('order', 'ORDERS'); SELECT remedy FROM outbox.health(); ROLLBACK}),
+like(sql(q{BEGIN; SELECT outbox.pause('order'); SELECT outbox.route('order', 'ORDERS');
+		SELECT remedy FROM outbox.health(); ROLLBACK}),
 	$keeps_options, 'and so does the remedy');
 
 as_service(q{SELECT outbox.unsubscribe('ORDERS_2', 'd', forget => true)});

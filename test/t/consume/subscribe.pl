@@ -199,7 +199,8 @@ ok(wait_for_query($node, $db, q{SELECT failures > 0 AND position = 1217 FROM out
 $nats->tool('publish', 'foreign.late2', '1');
 foreach my $change (q{max_attempts => 1000}, q{max_attempts => 1000, subject => 'foreign.>'}, q{max_attempts => 1})
 {
-	as_app("SELECT outbox.subscribe('OUTBOX', 'late', 'app.handle', $change)");
+	$node->safe_psql($db, "BEGIN; SELECT outbox.alter_subscription('OUTBOX', 'late', subject => '');
+		SET SESSION AUTHORIZATION app; SELECT outbox.subscribe('OUTBOX', 'late', 'app.handle', $change); COMMIT");
 	ok(wait_for_query($node, $db, q{SELECT failures > 0 AND held > 0 OR position = 1219 FROM outbox.subscriptions WHERE durable = 'late'}), "changed: $change") or diag(shown('*'));
 }
 ok(wait_for_query($node, $db, q{SELECT position = 1219 FROM outbox.subscriptions WHERE durable = 'late'}), 'all is given up') or diag(shown('*'));

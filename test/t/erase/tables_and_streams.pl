@@ -184,7 +184,9 @@ is(join(' ', grep { $archived =~ /new-$_/ } qw(ann bob)), 'bob', 'and has only t
 set_envelope('structured');
 put('account', 'a.b c', 'unrouted');
 wait_published($node, 'postgres');
-sql(q{SELECT outbox.route('account', 'ACCOUNTS', 'accounts.{partition}.{aggregate_id}.{event_path}', 2)});
+sql(q{SELECT outbox.pause('account');
+	SELECT outbox.route('account', 'ACCOUNTS', 'accounts.{partition}.{aggregate_id}.{event_path}', 2);
+	SELECT outbox.resume('account')});
 put('account', $_, "routed-$_") foreach 'a.b c', 'd';
 wait_published($node, 'postgres');
 purge_all($node, 'postgres');

@@ -68,7 +68,8 @@ sql(qq{SELECT outbox.retry_parked('OUTBOX', 'queue'); SELECT FROM outbox.receive
 	SELECT outbox.take('queue', '$failing')});
 traces('operator', $failing, ' (by|in)$', ['accepted by: OUTBOX/queue'], 'a handler has taken it');
 
-sql(q{SELECT outbox.route('order', 'ORDERS', subject_template => 'orders.{event_type}')});
+sql(q{SELECT outbox.pause('order'); SELECT outbox.route('order', 'ORDERS', subject_template => 'orders.{event_type}');
+	SELECT outbox.resume('order')});
 traces('monitor', $id, 'stream|subject', [ 'stream: OUTBOX', 'subject now: orders.placed' ],
 	'a new route changes the subject, but not the recorded stream');
 

@@ -119,7 +119,8 @@ on_relay(q{SELECT outbox.route('sale', 'SALES', partitions => 2)});
 sql(sprintf($create, 2, 'true'));
 @handled = publish('sale', 'made');
 has_effects(\@handled, 'a queue with from_now reads two partitions');
-on_relay(q{SELECT outbox.route('sale', 'SALES', partitions => 3)});
+on_relay(q{SELECT outbox.pause('sale'); SELECT outbox.route('sale', 'SALES', partitions => 3);
+	SELECT outbox.resume('sale')});
 push @handled, publish('sale', 'made');
 
 my $hint = error_of(sprintf($create, 3, 'true'));

@@ -295,7 +295,8 @@ app(q{SELECT outbox.resume_subscription('SALES', 'billing')});
 handles(20, 'one queue has the messages of all partitions');
 
 relay_node()->safe_psql('postgres',
-	q{SELECT outbox.route('sale', 'SALES', 'sales.{partition}.{event_type}', partitions => 3)});
+	q{SELECT outbox.pause('sale'); SELECT outbox.route('sale', 'SALES', 'sales.{partition}.{event_type}', partitions => 3);
+	SELECT outbox.resume('sale')});
 reason('critical', 'subscription_stopped', 'does not read SALES_2');
 like(remedy('subscription_stopped'), qr/without from_now/, 'the remedy keeps what a new partition has got');
 app(q{SELECT outbox.unsubscribe('SALES', 'billing')});
