@@ -24,7 +24,12 @@ foreach my $program ('prometheus', 'promtool', 'prometheus-postgres-exporter', '
 my $db = 'postgres';
 my $monitoring = abs_path(dirname(__FILE__) . '/../../..') . '/monitoring';
 my $nats = OutboxNats->start(max_payload => 4096);
-my $node = new_cluster('main', nats => $nats, extra => "listen_addresses = '127.0.0.1'\noutbox.retry_max_delay = 200ms\n");
+# Only a skipped dead letter is a mere warning.
+my $node = new_cluster('main', nats => $nats, extra => <<'CONF');
+listen_addresses = '127.0.0.1'
+outbox.retry_max_delay = 200ms
+outbox.poison_policy = skip
+CONF
 my $dir = PostgreSQL::Test::Utils::tempdir('prometheus');
 my $exporter_port = PostgreSQL::Test::Cluster::get_free_port();
 my $prometheus_port = PostgreSQL::Test::Cluster::get_free_port();

@@ -88,6 +88,7 @@ foreach my $policy (qw(skip block park))
 }
 
 # Redriven or discarded while the relay stands still; then it ends, or the server does.
+alter_system($node, 'outbox.poison_policy = skip');
 $nats->tool('update', 'OUTBOX', 'outbox.>', '--max-msg-size', 100_000);
 foreach my $how (qw(killed terminated crash))
 {

@@ -88,7 +88,9 @@ foreach my $db (@ways)
 			expected => 'dead failed 1, discarded failed 1, held pending 4, later published 20, sent published 2'),
 		"$db: the release's events keep their states, and new ones are published");
 	ok(wait_for_query($source, $db, $on_source, expected => 5), "$db: the source knows which are unfinished");
-	$node->safe_psql($db, q{SELECT outbox.resume(aggregate_type => 'held'), outbox.redrive(event_type => 'dead')});
+	$node->safe_psql($db, q{
+		SELECT outbox.resume(aggregate_type => 'held');
+		SELECT outbox.redrive(event_id) FROM outbox.dead_letters WHERE event_type = 'dead'});
 	ok(wait_for_query($source, $db, $on_source, expected => 0), "$db: they are finished");
 }
 
