@@ -832,6 +832,12 @@ BEGIN
     FROM (SELECT d.position AS pos FROM outbox.delivery d
           WHERE d.state IN ('f', 'b', 'p') AND (d.position = ANY (positions) OR d.state = 'p' AND d.agg_hash = ANY (parked))
           ORDER BY d.position FOR UPDATE) locked;
+    -- outbox.unbridge() withholds all unfinished events, but only an aggregate's first one is a blocking dead letter.
+    UPDATE outbox.log l SET refusal = NULL FROM outbox.log head
+    WHERE head.position = ANY (positions) AND head.refusal ^@ 'the bridge was removed'
+      AND l.agg_key = ANY (outbox.aggregate_keys(head.aggregate_type, head.aggregate_id, head.position))
+      AND l.position > head.position AND l.refusal = head.refusal
+      AND EXISTS (SELECT FROM outbox.delivery d WHERE d.position = head.position AND d.state = 'b');
     -- The operator overrules the bridge, except for a malformed event, of which the log has only a part.
     UPDATE outbox.log l SET refusal = NULL
     WHERE l.position = ANY (positions) AND NOT l.refusal ^@ 'malformed ' AND l.refusal <> 'erased';

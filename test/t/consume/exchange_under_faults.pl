@@ -147,10 +147,10 @@ $node->safe_psql($b, q{
 	END $$;
 	SELECT outbox.subscribe('OUTBOX', 'b', 'public.handle', max_attempts => 2);
 	CREATE FUNCTION nap(outbox.message) RETURNS void RETURN pg_sleep(1);
-	SELECT outbox.subscribe('OUTBOX', 'bystander', 'public.nap', 'outbox.order.1.deadly')});
+	SELECT outbox.subscribe('OUTBOX', 'bystander', 'public.nap', 'outbox.order.alone.deadly')});
 wait_for_query($node, $b, q{SELECT bool_and(state = 'active') FROM outbox.subscriptions}) or die 'not subscribed';
 # The crash may come before this session has answered.
-psql_if_up($node, $a, q{SELECT outbox.enqueue('order', '1', 'deadly', '{"i": 0}')});
+psql_if_up($node, $a, q{SELECT outbox.enqueue('order', 'alone', 'deadly', '{"i": 0}')});
 say_more(20);
 ok(wait_for_query($node, $b, q{SELECT count(*) = 1 FROM outbox.parked_messages WHERE event_type = 'deadly' AND attempts = 3 AND error_code = '57P02'}, timeout => 120),
 	'a deadly message is parked') or diag($node->safe_psql($b, 'SELECT * FROM outbox.subscriptions'));
