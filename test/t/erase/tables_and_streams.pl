@@ -118,6 +118,8 @@ wait_published($node, 'other') or die 'not published';
 is(replay(''), 'done|12|12|', 'a replay makes copies');
 
 # The errors of an outside relay, of a replay's query and of a handler quote the payload.
+# Under skip, the aggregates go on, and each of their messages gets an error of its own.
+sql('ALTER SYSTEM SET outbox.poison_policy = skip; SELECT pg_reload_conf()');
 set_workers(0) or die 'a relay stays';
 foreach my $id (qw(bob ann))
 {
@@ -136,7 +138,10 @@ set_workers(1) or die 'no relay';
 like(replay(q{query => 'SELECT * FROM outbox.events WHERE (payload #>> ''{}'')::integer > 0',}), qr/^stopped.*new-ann/, 'a replay fails');
 put('customer', 'ann', 'new-ann', q{, not_before => now() + interval '1 day'});
 sql(q{CREATE FUNCTION fail(m outbox.message) RETURNS void LANGUAGE plpgsql AS $$BEGIN RAISE 'bad %', m.payload; END$$;
-	SELECT outbox.subscribe('OUTBOX', 'failing', 'fail', max_attempts => 1)});
+	BEGIN;
+	SELECT outbox.subscribe('OUTBOX', 'failing', 'fail', max_attempts => 1);
+	SELECT outbox.alter_subscription('OUTBOX', 'failing', poison_policy => 'skip');
+	COMMIT});
 put('customer', 'bob', 'new-bob');
 wait_for_query($node, 'postgres', 'SELECT count(*) = 20 FROM outbox.parked_messages') or die 'not parked';
 sql(q{SELECT format('ANALYZE %s', oid::regclass) FROM pg_class WHERE relnamespace = 'outbox'::regnamespace AND relkind = 'r' \gexec});
