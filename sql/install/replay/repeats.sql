@@ -5,19 +5,22 @@
 CREATE FUNCTION outbox.repeats_in_log(job outbox.replay_job, positions int8multirange)
 RETURNS TABLE ("position" bigint, created_at timestamptz, aggregate_type text, aggregate_id text, event_type text,
                subject text)
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    span int8range;
-BEGIN
-    FOR span IN SELECT unnest(positions) LOOP
-        job.from_position := lower(span);
-        job.to_position := upper(span) - 1;
-        RETURN QUERY EXECUTE format(
-            'SELECT position, created_at, aggregate_type, aggregate_id, event_type, subject FROM (%s) e',
-            outbox.replay_query(job));
-    END LOOP;
-END $$;
-COMMENT ON FUNCTION outbox.repeats_in_log IS 'the events of a replay that the log has at these positions';
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+    SELECT l.*
+    FROM unnest(positions) span,
+         LATERAL (
+             SELECT e.position, e.created_at, e.aggregate_type, e.aggregate_id, e.event_type, e.subject
+             FROM outbox.log e
+             WHERE e.position >= lower(span) AND e.position < upper(span) AND e.refusal IS NULL
+               AND e.created_at >= job.from_time
+               AND (job.aggregate_type IS NULL OR e.aggregate_type = job.aggregate_type)
+               AND (job.aggregate_id IS NULL OR e.aggregate_id = job.aggregate_id)
+             OFFSET 0) l
+    WHERE coalesce((SELECT d.state = 'd' FROM outbox.delivery d WHERE d.position = l.position),
+                   outbox.settled_at(l.position) IS NOT NULL)
+$$;
+COMMENT ON FUNCTION outbox.repeats_in_log IS
+'the log''s published events at these positions that have a replay''s aggregates, from its from_time on';
 
 CREATE FUNCTION outbox.repeats_request(job outbox.replay_job, positions int8multirange, after bigint)
 RETURNS TABLE (conninfo text, request jsonb) LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
