@@ -167,7 +167,8 @@ is(app(q{SELECT outbox.capture('u', 't')}) . problem(), '', 'until that is captu
 my $swap = 'CREATE TABLE copy (LIKE t INCLUDING ALL); ALTER TABLE t RENAME TO u; ALTER TABLE copy RENAME TO t';
 app("SELECT outbox.uncapture('u'); $fresh; $swap");
 like(problem(), qr/public.t has no capture/, 'health() reports a table that was swapped in');
-like(app(q{SELECT outbox.capture('t', 't')}) . problem(), qr/^capture "main" of table public.u: [^;]*$/, 'then only the old table');
+like(app(q{SELECT outbox.capture('t', 't')}) . problem(), qr/^capture "main" of table public.u: [^;]*$/,
+	'then only the old table');
 is(app(q{SELECT outbox.uncapture('u')}) . problem(), 't', 'until that is uncaptured');
 app("$fresh; $swap; DROP TABLE u CASCADE");
 like(problem(), qr/public.t has no capture/, 'also when the former table is gone');

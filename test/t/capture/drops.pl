@@ -30,10 +30,16 @@ sub migrate
 {
 	my ($sql, $role) = @_;
 
-	return ($node->psql($db, "\\set VERBOSITY verbose\nBEGIN; $sql; COMMIT", extra_params => [ '-U', $role // 'app' ]))[2];
+	return ($node->psql($db, "\\set VERBOSITY verbose\nBEGIN; $sql; COMMIT",
+		extra_params => [ '-U', $role // 'app' ]))[2];
 }
 
-sub fresh { return source_sql($node, 'app', join('; ', 'DROP SCHEMA IF EXISTS app CASCADE; CREATE SCHEMA app', @_), $db) }
+sub fresh
+{
+	my @statements = ('DROP SCHEMA IF EXISTS app CASCADE; CREATE SCHEMA app', @_);
+
+	return source_sql($node, 'app', join('; ', @statements), $db);
+}
 
 sub events_of_a_row
 {
