@@ -206,7 +206,8 @@ sub follow
 {
 	my ($remedy) = @_;
 
-	if ($remedy =~ /outbox\.capture\(\).* arguments in outbox\.captures/ && !eval { run($owner, capture_call()); 1 })
+	if ($remedy =~ /outbox\.capture\(\).* arguments (?:in|that) outbox\.captures/
+		&& !eval { run($owner, capture_call()); 1 })
 	{
 		my ($advice) = $@ =~ /HINT:  Use (NO FORCE ROW LEVEL SECURITY)/ or die $@;
 
@@ -234,7 +235,8 @@ sub outcome_of
 	run($writer, writes(5));
 	run($owner, "DELETE FROM $app{old_table}") if $app{old_table};
 	return differences() eq '' ? 'right' : 'wrong without a warning' if $remedy eq '';
-	return differences(after_backfill => 1) . remedy() || ($error ? 'refused until' : 'right after') . ' the remedy';
+	return differences(after_backfill => scalar($remedy =~ /backfill/)) . remedy()
+	  || ($error ? 'refused until' : 'right after') . ' the remedy';
 }
 
 sub check
