@@ -115,7 +115,7 @@ sub check_django
 sub check_template
 {
 	my ($edition) = @_;
-	my (undef, undef, undef, undef, undef, @steps) = statements_of('docs/testing.md');
+	my (undef, undef, undef, undef, undef, undef, @steps) = statements_of('docs/testing.md');
 	my $server = $edition->{node};
 
 	if ($edition->{name} eq 'kit')
