@@ -64,7 +64,7 @@ next_block();
 is_right('a new consumer begins with the oldest message');
 
 # Three orders fail. One is corrected and one is deleted before their messages are retried.
-sql(q{SELECT outbox.alter_subscription('OUTBOX', 'totals', max_attempts => 1);
+sql(q{SELECT outbox.alter_subscription('OUTBOX', 'totals', max_attempts => 1, poison_policy => 'skip');
 	ALTER TABLE order_totals ADD CONSTRAINT small CHECK (total < 1000);
 	INSERT INTO orders VALUES (1, 5000), (2, 5000), (3, 5000)});
 parked(3);
