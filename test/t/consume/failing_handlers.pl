@@ -158,7 +158,8 @@ sub check_shadows
 {
 	my @cases = @_;
 
-	ok(waits_for_consumer($node, 'shadow', $_->{stream}, 'is in use'), "$_->{stream}: a second database waits")
+	ok(waits_for_consumer($node, 'shadow', $_->{stream}, 'belongs to another database'),
+		"$_->{stream}: a second database waits")
 	  foreach @cases;
 	return is(sql_in('shadow', 'SELECT count(*) FROM effects'), 0, 'the second database has handled nothing');
 }
