@@ -26,7 +26,12 @@ sub owner { return source_sql($source, 'owner', $_[0]) }
 sub messages_of_kit { return without_capture(($source->psql('shop', $run_kit, on_error_die => 1))[2]) }
 
 # The update names each capture, as captures_get_safer.pl shows.
-sub without_capture { return $_[0] =~ s/^.*WARNING: +capture "main" of table public.orders now .*\nHINT: .*\n?//mr }
+sub without_capture
+{
+	my ($messages) = @_;
+
+	return $messages =~ s/^.*WARNING: .* of table public.orders now .*\nHINT: .*\n?(?:LOCATION: .*\n)?//mr;
+}
 
 # Whether the kit gets its lock or warns depends on the machine's speed.
 sub without_warning
