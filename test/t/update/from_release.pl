@@ -106,7 +106,8 @@ sub stored_query
 	return sql_in($db, <<'SQL') =~ s/outbox\.lineage\K/ WHERE named_at < '$now'/r;
 SELECT string_agg(format('SELECT %L, count(*), md5(string_agg(t::text, '','' ORDER BY t::text)) FROM (SELECT %s FROM outbox.%I) t', c.relname,
 	(SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0
-		AND (c.relname, attname) NOT IN (('subscription', 'poison_policy'), ('subscription', 'revision'), ('parked_message', 'holds'))), c.relname), ' UNION ALL ') || ' ORDER BY 1'
+		AND (c.relname, attname) NOT IN (('subscription', 'poison_policy'), ('subscription', 'revision'), ('parked_message', 'holds'),
+			('captures', 'on_drift'))), c.relname), ' UNION ALL ') || ' ORDER BY 1'
 FROM pg_class c JOIN pg_extension e ON c.oid = ANY (e.extconfig) OR c.oid = ANY ('{outbox.events, outbox.captures, outbox.guards}'::regclass[])
 WHERE e.extname = 'outbox' AND c.relkind <> 'S' AND c.relname !~ '^(identity|id_key|watermark|ring|ledger_.|subscription_position|stream_mark|(capture|guard)_settings)$'
 SQL
@@ -386,6 +387,8 @@ is(sql_in('fresh', "$privileges AND string_to_array(since, '.')::int[] <= string
 my %kept = map { $_ => 1 } split(/\n/, sql_in('fresh', $signatures)),
 	slurp_file("$ENV{OUTBOX_CHECKOUT}/docs/reference.md") =~ /(?:^### outbox\.|<a id="outbox)(\w+)/mg;
 @released_signatures or die "the reference of $release names no function";
+# The changelog has this safer default.
+s/on_drift text DEFAULT \K'warning'/'error'/ foreach @released_signatures;
 is(join("\n", grep { !$kept{$_} } @public, @released_signatures),
 	'', 'what was public still is, with the same arguments and results');
 
