@@ -23,6 +23,8 @@ sub failing
 }
 
 create_subjects($node);
+# The subscriptions will not run, so the route can change only while its type is paused.
+run(q{SELECT outbox.pause('order')});
 $node->append_conf('postgresql.conf', q{shared_preload_libraries = ''});
 $node->restart;
 
