@@ -18,7 +18,87 @@ use warnings;
 use File::Basename qw(dirname);
 use PostgreSQL::Test::Utils qw(slurp_file);
 
-our @LIST = ();
+# -------------------------------------------------------------------- defaults
+
+# The entry for a history of defaults.pl. It accepts only this pair of answers.
+sub _answers
+{
+	my ($history, $before, $now, $changelog) = @_;
+	my $apply = sub {
+		my ($old, $new) = @_;
+
+		return $old->[0]{text} eq $before && $new->[0]{text} eq $now ? (@$old, @$new) : ();
+	};
+
+	return { changelog => $changelog, part => 'defaults', topic => qr/^\Q$history\E$/, apply => $apply };
+}
+
+# -------------------------------------------------------------------- captures
+
+sub _fails_on_drift
+{
+	my ($old) = @_;
+
+	$_->{text} =~ s/"on_drift":\K"warning"/"error"/ foreach @$old;
+	return;
+}
+
+# ---------------------------------------------------- subscriptions and queues
+
+sub _names_aggregates
+{
+	my (undef, $new) = @_;
+
+	foreach my $finding (@$new)
+	{
+		$finding->{text} =~ s/has parked messages: \d+\K(?:; [^;"]+ waits for event <[^>]+>)+//;
+		$finding->{text} =~ s/ \(event <[^>]+>\K of aggregate [^)]+//;
+		$finding->{text} =~ s/A message that was parked under the policy skip/Under the policy skip, a retried message/;
+	}
+	return;
+}
+
+# The release also warns when subscribe() is repeated. Both warn when alter_subscription() names the policy.
+sub _warns_once_of_park
+{
+	my ($old) = @_;
+	my @starts = grep { $old->[$_]{text} =~ /^WARNING: +poison_policy "park" of \S+ holds back no message/ } 0 .. $#$old;
+
+	shift @starts;
+	return map { @$old[ $_ .. $_ + 2 ] } @starts;
+}
+
+# --------------------------------------------------------------------- replays
+
+sub _refuses_late_end
+{
+	my ($old, $new, $case) = @_;
+
+	return $case->{ends_after_archive} ? (@$old, @$new) : ();
+}
+
+# -------------------------------------------------------------------- the list
+
+my $DRIFT = '`on_drift` defaults to `error`';
+my $PARK = q{A subscription's `poison_policy` defaults to `park`};
+my $NAMES = '`health()` names the aggregates that are parked';
+
+our @LIST = (
+	_answers('one id for three events', '3 done', 'error 23505', 'cannot give one `event_id` to different events'),
+	_answers('lastval', 't done', 'error 55000', '`lastval()` fails after an event'),
+	_answers('a dropped table', 'done', 'error 2BP01', 'A captured or adopted table cannot be dropped'),
+	_answers('a dropped key', 'done', 'error 42703', $DRIFT),
+	_answers('two tables of one name', 'done', 'error 42710', 'refuses a default aggregate type'),
+	_answers('the policy of relays', 'skip done', 'block done', 'A dead letter blocks its aggregate'),
+	_answers('the policy of a subscription', 'skip done', 'park done', $PARK),
+	_answers('a percent sign', 'done', 'error 22023', 'cannot have `%` in their name'),
+	_answers('a forgotten filter', 'done', 'error 55000', 'A second `subscribe()` without `subject` is refused'),
+	{ changelog => $DRIFT, part => 'captures', topic => qr/^captures$/, apply => \&_fails_on_drift },
+	{ changelog => $NAMES, part => 'subscriptions', topic => qr/^health$/, apply => \&_names_aggregates },
+	{ changelog => $NAMES, part => 'queues', topic => qr/^health$/, apply => \&_names_aggregates },
+	{ changelog => $PARK, part => 'subscriptions', topic => qr/^answers$/, apply => \&_warns_once_of_park },
+	{ changelog => q{`outbox-replay` refuses an end after the archive's last event}, part => 'replays',
+		topic => qr/^(outcome|answer|messages)$/, apply => \&_refuses_late_end });
 
 # --------------------------------------------------------------- the changelog
 
