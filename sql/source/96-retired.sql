@@ -7,7 +7,7 @@ DROP FUNCTION IF EXISTS outbox.source_warn_of_unmoved;
 DO $$
 BEGIN
     IF (SELECT v.kit !~ '^1[.]' FROM outbox.source_version v) THEN
-        DROP FUNCTION IF EXISTS outbox.filler_notifies, outbox.lastval_notice;
+        DROP FUNCTION IF EXISTS outbox.filler_notifies;
         DROP TABLE IF EXISTS outbox.source_older_sidecar, outbox.source_notifying_sidecar;
     END IF;
 END $$;
