@@ -35,12 +35,26 @@ sub _answers
 
 # -------------------------------------------------------------------- captures
 
+# Some histories ask for a warning, so only those captures count that now have the default.
 sub _fails_on_drift
+{
+	my ($old, $new) = @_;
+	my %is_new = map { $_->{text} => 1 } @$new;
+
+	foreach my $capture (@$old)
+	{
+		my $stricter = $capture->{text} =~ s/"on_drift":\K"warning"/"error"/r;
+
+		$capture->{text} = $stricter if $is_new{$stricter};
+	}
+	return;
+}
+
+sub _lacks_notice_of_lastval
 {
 	my ($old) = @_;
 
-	$_->{text} =~ s/"on_drift":\K"warning"/"error"/ foreach @$old;
-	return;
+	return grep { $_->{text} =~ /^NOTICE \| 00000 \| lastval\(\) cannot be used/ } @$old;
 }
 
 # ---------------------------------------------------- subscriptions and queues
@@ -80,12 +94,13 @@ sub _refuses_late_end
 # -------------------------------------------------------------------- the list
 
 my $DRIFT = '`on_drift` defaults to `error`';
+my $LASTVAL = '`lastval()` fails after an event';
 my $PARK = q{A subscription's `poison_policy` defaults to `park`};
 my $NAMES = '`health()` names the aggregates that are parked';
 
 our @LIST = (
 	_answers('one id for three events', '3 done', 'error 23505', 'cannot give one `event_id` to different events'),
-	_answers('lastval', 't done', 'error 55000', '`lastval()` fails after an event'),
+	_answers('lastval', 't done', 'error 55000', $LASTVAL),
 	_answers('a dropped table', 'done', 'error 2BP01', 'A captured or adopted table cannot be dropped'),
 	_answers('a dropped key', 'done', 'error 42703', $DRIFT),
 	_answers('two tables of one name', 'done', 'error 42710', 'refuses a default aggregate type'),
@@ -94,6 +109,7 @@ our @LIST = (
 	_answers('a percent sign', 'done', 'error 22023', 'cannot have `%` in their name'),
 	_answers('a forgotten filter', 'done', 'error 55000', 'A second `subscribe()` without `subject` is refused'),
 	{ changelog => $DRIFT, part => 'captures', topic => qr/^captures$/, apply => \&_fails_on_drift },
+	{ changelog => $LASTVAL, part => 'captures', topic => qr/: answer to /, apply => \&_lacks_notice_of_lastval },
 	{ changelog => $NAMES, part => 'subscriptions', topic => qr/^health$/, apply => \&_names_aggregates },
 	{ changelog => $NAMES, part => 'queues', topic => qr/^health$/, apply => \&_names_aggregates },
 	{ changelog => $PARK, part => 'subscriptions', topic => qr/^answers$/, apply => \&_warns_once_of_park },
