@@ -1801,6 +1801,29 @@ SELECT 'producer', 'EXECUTE', unnest('{lock_table, lock_table_tree}'::name[]), '
 
 -- ---- sql/install/capture/rules.sql
 
+CREATE OR REPLACE FUNCTION outbox.rule_definition(arguments bytea)
+RETURNS jsonb LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    zero       CONSTANT bytea := decode('00', 'hex');
+    flags      CONSTANT text[] := '{old_values, unchanged_updates, split_key_changes, replicated, fail_on_drift,
+                                    warn_on_drift, any_event, warns, partitioned}';
+    definition jsonb;
+BEGIN
+    definition := jsonb_strip_nulls(convert_from(rtrim(substr(arguments, position(zero IN arguments) + 1), zero),
+                                                 getdatabaseencoding())::jsonb) - '{id, target}'::text[];
+    PERFORM jsonb_object(ARRAY(SELECT jsonb_array_elements_text(definition -> 'header_names')),
+                         ARRAY(SELECT jsonb_array_elements_text(definition -> 'header_columns')));
+    IF definition ?& '{name, aggregate_type, key_columns}' AND NOT EXISTS (
+        SELECT FROM jsonb_each(definition) e
+        WHERE jsonb_typeof(e.value) <> CASE WHEN e.key ~ '(columns|names|roles)$' THEN 'array'
+                                            WHEN e.key = ANY (flags) THEN 'boolean' ELSE 'string' END
+           OR e.value @? 'strict $[*] ? (@.type() != "string" && @.type() != "null")') THEN
+        RETURN definition;
+    END IF;
+    RETURN NULL;
+EXCEPTION WHEN data_exception OR program_limit_exceeded OR statement_too_complex THEN
+    RETURN NULL;
+END $$;
 COMMENT ON COLUMN outbox.rule_triggers.oid IS 'the trigger''s OID';
 COMMENT ON COLUMN outbox.rule_triggers.target IS 'the table that has the trigger';
 COMMENT ON COLUMN outbox.rule_triggers.kind IS 'capture or guard';
@@ -2029,7 +2052,7 @@ BEGIN
         'old_values', coalesce(old_values, false), 'unchanged_updates', coalesce(unchanged_updates, false),
         'split_key_changes', on_key_change OPERATOR(pg_catalog.=) 'split',
         'subject_column', subject_column, 'version_column', version_column, 'dataschema', dataschema,
-        'replicated', coalesce(replicated, false), 'fail_on_drift', on_drift OPERATOR(pg_catalog.=) 'error');
+        'replicated', coalesce(replicated, false), 'warn_on_drift', on_drift OPERATOR(pg_catalog.=) 'warning');
     PERFORM outbox.capture_check(settings, on_key_change, on_truncate, on_drift, header_columns);
     IF header_columns OPERATOR(pg_catalog.<>) '{}' THEN
         settings := pg_catalog.jsonb_set(pg_catalog.jsonb_set(settings, '{header_names}',
@@ -2086,6 +2109,31 @@ COMMENT ON FUNCTION outbox.capture IS
 - `name` identifies the capture, and a second call with the same name replaces it. Captures with different names fire in the order of their creation';
 CALL outbox.fix_settings('outbox.capture');
 CALL outbox.fix_settings('outbox.trigger_definition');
+CREATE OR REPLACE VIEW outbox.captures WITH (security_barrier) AS
+SELECT r.target AS captured, s.name, s.aggregate_type, s.key_columns AS aggregate_id,
+       s.insert_event, s.update_event, s.delete_event, s.truncate_event,
+       (SELECT pg_catalog.regexp_replace(pg_catalog.substring(outbox.trigger_definition(t.oid), ' WHEN [(](.*)[)] EXECUTE FUNCTION '),
+                                         '^[(][(]''outbox evaluates this as the owner of the table''::[a-z_."]+ IS NOT NULL[)] OR (.*)[)]$', E'\\1')
+        FROM outbox.rule_triggers t JOIN pg_catalog.pg_trigger g ON g.oid = t.oid AND g.tgqual IS NOT NULL
+        WHERE t.kind = r.kind AND t.id = r.id AND g.tgrelid = r.target LIMIT 1) AS condition,
+       s.changed_columns AS changed, s.columns,
+       -- The former name of a renamed column is shown only if another column has it, so capture() accepts the list.
+       CASE WHEN s.except_columns IS NOT NULL THEN ARRAY(
+           SELECT e.name FROM pg_catalog.unnest(s.except_columns) e (name)
+           WHERE (r.definition -> 'former_names' ? e.name) IS NOT TRUE
+              OR EXISTS (SELECT FROM pg_catalog.pg_attribute a WHERE a.attrelid = r.target AND a.attname = e.name))
+       END AS except_columns,
+       s.projection, s.old_values, s.unchanged_updates,
+       s.subject_column, pg_catalog.jsonb_object(s.header_names, s.header_columns) AS header_columns, s.version_column, s.dataschema,
+       CASE WHEN s.split_key_changes THEN 'split' ELSE 'update' END AS on_key_change,
+       CASE WHEN s.truncate_event IS NULL THEN 'error' ELSE 'event' END AS on_truncate,
+       CASE WHEN r.definition -> 'warn_on_drift' = 'true' THEN 'warning' ELSE 'error' END AS on_drift, s.replicated,
+       outbox.rule_state('capture', r.id, r.target, 1 + pg_catalog.num_nonnulls(s.insert_event, s.update_event, s.delete_event)
+                                                      + CASE c.relkind WHEN 'p' THEN 1 ELSE 0 END) AS state, r.id
+FROM outbox.rules r JOIN pg_catalog.pg_class c ON c.oid = r.target,
+     pg_catalog.jsonb_populate_record(NULL::outbox.capture_settings, r.definition) s
+WHERE r.kind = 'capture' AND ((SELECT outbox.may_read_all('captures')) OR pg_catalog.pg_has_role(c.relowner, 'USAGE'))
+OFFSET 0;
 COMMENT ON COLUMN outbox.captures.captured IS 'the captured table';
 COMMENT ON COLUMN outbox.captures.name IS 'name of the capture: a table may have several';
 COMMENT ON COLUMN outbox.captures.aggregate_type IS 'the aggregate type of the events';
@@ -2432,7 +2480,7 @@ BEGIN
     PERFORM outbox.capture_check('{}', NULL, NULL, on_drift, NULL);
     PERFORM outbox.lock_table(target, 'SHARE ROW EXCLUSIVE');
     PERFORM outbox.rule_carry(target);
-    PERFORM outbox.rule_write(r.carrier, r.id, r.definition || jsonb_build_object('fail_on_drift', on_drift = 'error'))
+    PERFORM outbox.rule_write(r.carrier, r.id, r.definition || jsonb_build_object('warn_on_drift', on_drift = 'warning'))
     FROM outbox.rules r
     WHERE r.kind = 'capture' AND r.target = $1 AND r.name = $2 AND r.carrier IS NOT NULL;
     IF NOT FOUND THEN
@@ -4452,13 +4500,12 @@ WHERE (i.classoid, i.objoid, i.objsubid) = (k.classoid, k.objoid, k.objsubid) AN
 
 -- ---- sql/update/2.0.0/drift.sql
 
--- Captures get on_drift => 'error'. A definition does not record whether its 'warning' was given or was the default.
--- One that lacks a column or its projection already is left alone, because all its writes would fail.
--- A writer may be waiting for this update, so waiting for its table could be a deadlock.
+-- Captures now fail on drift unless their definition asks for a warning. Earlier definitions do not record whether their
+-- 'warning' was given or was the default, so each capture is named.
+-- One that lacks a column or its projection already keeps the warning, because all its writes would fail.
 DO $$
 DECLARE
     c record;
-    call pg_catalog.text;
 BEGIN
     FOR c IN
         SELECT r.target, r.name,
@@ -4476,24 +4523,31 @@ BEGIN
         WHERE r.kind = 'capture' AND s.fail_on_drift IS NOT TRUE
         ORDER BY r.target, r.id
     LOOP
-        IF c.has_drifted THEN
+        IF NOT c.has_drifted THEN
+            RAISE WARNING 'capture "%" of table % now has on_drift => ''error''', c.name, c.target USING
+                DETAIL = 'A write fails if its event would lack its key, subject, version, a header or the projection.',
+                HINT = pg_catalog.format('To get such events with a warning instead, run '
+                                         'SELECT outbox.set_on_drift(%L, %L, ''warning'');', c.target, c.name);
+            CONTINUE;
+        END IF;
+        BEGIN
+            -- A writer may be waiting for this update, so waiting for its table could be a deadlock.
+            EXECUTE pg_catalog.format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE NOWAIT', c.target);
+            PERFORM outbox.set_on_drift(c.target, c.name, 'warning');
             RAISE WARNING 'capture "%" of table % keeps on_drift => ''warning''', c.name, c.target USING
                 DETAIL = 'It has lost a column or its projection, so its events are damaged.',
                 HINT = 'Call outbox.capture() again, as outbox.lint() says, and leave out on_drift.';
-            CONTINUE;
-        END IF;
-        call := pg_catalog.format('SELECT outbox.set_on_drift(%L, %L', c.target, c.name);
-        BEGIN
-            EXECUTE pg_catalog.format('LOCK TABLE %s IN SHARE ROW EXCLUSIVE MODE NOWAIT', c.target);
-            PERFORM outbox.set_on_drift(c.target, c.name, 'error');
-            RAISE WARNING 'capture "%" of table % now has on_drift => ''error''', c.name, c.target USING
-                DETAIL = 'A write fails if its event would lack its key, subject, version, a header or the projection.',
-                HINT = pg_catalog.format('To get such events with a warning instead, run %s, ''warning'');', call);
-        EXCEPTION WHEN lock_not_available OR deadlock_detected OR object_in_use OR undefined_object
-                       OR wrong_object_type THEN
-            RAISE WARNING 'capture "%" of table % keeps on_drift => ''warning''', c.name, c.target USING
-                DETAIL = pg_catalog.format('The cause is: %s.', SQLERRM),
-                HINT = pg_catalog.format('After the update, run %s, ''error'');', call);
+        EXCEPTION
+            WHEN lock_not_available THEN
+                RAISE lock_not_available USING
+                    MESSAGE = pg_catalog.format('the update would make writes to table %s fail', c.target),
+                    DETAIL = pg_catalog.format('Its capture "%s" has lost a column or its projection, and the table '
+                                               'is in use.', c.name),
+                    HINT = 'Call outbox.capture() again, as outbox.lint() says, or stop the table''s writers. '
+                           'Then repeat the update.';
+            -- Without its triggers, a capture refuses all writes in any case, or sees none.
+            WHEN undefined_object OR wrong_object_type THEN
+                NULL;
         END;
     END LOOP;
 END $$;

@@ -83,7 +83,8 @@ typedef struct OutboxCapture
 	bool		has_changed;
 	bool		old_values;
 	bool		split_key_changes;
-	bool		fail_on_drift;
+	bool		warn_on_drift;
+	bool		fail_on_drift;	/* only the last release's SQL objects write this */
 
 	const char *money_locale;	/* NULL: money is written as in the locale C */
 	bool		confined;		/* the trigger's WHEN is left to the trigger function */

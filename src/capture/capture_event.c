@@ -11,8 +11,10 @@
 #include "utils/snapmgr.h"
 
 #include "log/log.h"
+#include "log/version.h"
 #include "runtime/aggregate_lock.h"
 #include "runtime/settings.h"
+#include "runtime/shmem.h"
 #include "wire/encode.h"
 
 /* A projection may name a new aggregate each time that it is repeated. */
@@ -89,13 +91,25 @@ push_header(JsonbParseState **state, const char *name, const char *text)
 }
 
 /*
+ * Whether a write fails rather than make a damaged event. It does unless the definition asks for a warning, so an update
+ * changes the default without locking a table. Until the update, the default is that of the last release.
+ */
+static bool
+fails_on_drift(const OutboxCapture *capture)
+{
+	char reason[OUTBOX_TEXT_SIZE];
+
+	return !capture->warn_on_drift && (capture->fail_on_drift || outbox_version_is_own(reason));
+}
+
+/*
  * Whether to leave out the value of a subject or a header because of this complaint, which may be NULL. The event then
  * says so in *drift. With on_drift => 'error' the value stays, and the check of the event refuses it.
  */
 static bool
 leaves_out(const OutboxCapture *capture, const char *what, const char *complaint, const char **drift)
 {
-	if (complaint == NULL || capture->fail_on_drift)
+	if (complaint == NULL || fails_on_drift(capture))
 		return false;
 	ereport(WARNING,
 			(errcode(ERRCODE_INVALID_PARAMETER_VALUE),
@@ -228,15 +242,19 @@ outbox_capture_tell_drift(const OutboxRule *rule, const OutboxCapture *capture)
 {
 	static Oid	told = InvalidOid;
 	static TimestampTz told_in = 0;
+	bool fails;
 
-	if (capture->drift == NULL || (!capture->fail_on_drift && told == rule->root && told_in == GetCurrentStatementStartTimestamp()))
+	if (capture->drift == NULL)
+		return;
+	fails = fails_on_drift(capture);
+	if (!fails && told == rule->root && told_in == GetCurrentStatementStartTimestamp())
 		return;
 	told = rule->root;
 	told_in = GetCurrentStatementStartTimestamp();
-	ereport(capture->fail_on_drift ? ERROR : WARNING,
+	ereport(fails ? ERROR : WARNING,
 			(errcode(ERRCODE_UNDEFINED_COLUMN),
 			 errmsg("table \"%s\" is not what outbox.capture() was told", get_rel_name(rule->root)),
-			 errdetail("Its %s.%s", capture->drift, capture->fail_on_drift ? "" : " Events carry the header \"outbox-drift\"."),
+			 errdetail("Its %s.%s", capture->drift, fails ? "" : " Events carry the header \"outbox-drift\"."),
 			 errhint("Call outbox.capture() again with what the table is now. Keep the other arguments, which outbox.captures shows."
 					 " See docs/failures.md, \"Captured table changed\".")));
 }

@@ -187,6 +187,7 @@ load(OutboxRule *rule, Jsonb *definition)
 	capture->table_json = psprintf("{\"schema\": %s, \"table\": %s}", json_text(get_namespace_name(get_rel_namespace(rule->relid))), json_text(get_rel_name(rule->relid)));
 	capture->old_values = outbox_rule_bool(definition, "old_values");
 	capture->split_key_changes = has_all && outbox_rule_bool(definition, "split_key_changes");
+	capture->warn_on_drift = outbox_rule_bool(definition, "warn_on_drift");
 	capture->fail_on_drift = outbox_rule_bool(definition, "fail_on_drift");
 	capture->dataschema = outbox_rule_text(definition, "dataschema");
 	if (rule->key.missing != NULL)

@@ -202,7 +202,7 @@ BEGIN
         'old_values', coalesce(old_values, false), 'unchanged_updates', coalesce(unchanged_updates, false),
         'split_key_changes', on_key_change OPERATOR(pg_catalog.=) 'split',
         'subject_column', subject_column, 'version_column', version_column, 'dataschema', dataschema,
-        'replicated', coalesce(replicated, false), 'fail_on_drift', on_drift OPERATOR(pg_catalog.=) 'error');
+        'replicated', coalesce(replicated, false), 'warn_on_drift', on_drift OPERATOR(pg_catalog.=) 'warning');
     PERFORM outbox.capture_check(settings, on_key_change, on_truncate, on_drift, header_columns);
     IF header_columns OPERATOR(pg_catalog.<>) '{}' THEN
         settings := pg_catalog.jsonb_set(pg_catalog.jsonb_set(settings, '{header_names}',
@@ -314,7 +314,7 @@ SELECT r.target AS captured, s.name, s.aggregate_type, s.key_columns AS aggregat
        s.subject_column, pg_catalog.jsonb_object(s.header_names, s.header_columns) AS header_columns, s.version_column, s.dataschema,
        CASE WHEN s.split_key_changes THEN 'split' ELSE 'update' END AS on_key_change,
        CASE WHEN s.truncate_event IS NULL THEN 'error' ELSE 'event' END AS on_truncate,
-       CASE WHEN s.fail_on_drift THEN 'error' ELSE 'warning' END AS on_drift, s.replicated,
+       CASE WHEN r.definition -> 'warn_on_drift' = 'true' THEN 'warning' ELSE 'error' END AS on_drift, s.replicated,
        outbox.rule_state('capture', r.id, r.target, 1 + pg_catalog.num_nonnulls(s.insert_event, s.update_event, s.delete_event)
                                                       + CASE c.relkind WHEN 'p' THEN 1 ELSE 0 END) AS state, r.id
 FROM outbox.rules r JOIN pg_catalog.pg_class c ON c.oid = r.target,

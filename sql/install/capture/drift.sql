@@ -7,7 +7,7 @@ BEGIN
     PERFORM outbox.capture_check('{}', NULL, NULL, on_drift, NULL);
     PERFORM outbox.lock_table(target, 'SHARE ROW EXCLUSIVE');
     PERFORM outbox.rule_carry(target);
-    PERFORM outbox.rule_write(r.carrier, r.id, r.definition || jsonb_build_object('fail_on_drift', on_drift = 'error'))
+    PERFORM outbox.rule_write(r.carrier, r.id, r.definition || jsonb_build_object('warn_on_drift', on_drift = 'warning'))
     FROM outbox.rules r
     WHERE r.kind = 'capture' AND r.target = $1 AND r.name = $2 AND r.carrier IS NOT NULL;
     IF NOT FOUND THEN

@@ -64,18 +64,24 @@ $node->restart;
 
 my $writer = $node->background_psql('postgres');
 
-$writer->query_safe('BEGIN; LOCK TABLE busy IN ROW EXCLUSIVE MODE');
+unlike(messages('postgres', 'owner', 'INSERT INTO drifted (v) VALUES (2)'), qr/ERROR/, 'the restart fails no write');
+$writer->query_safe('BEGIN; LOCK TABLE drifted IN ROW EXCLUSIVE MODE');
+like(messages('postgres', 'postgres', 'ALTER EXTENSION outbox UPDATE'), qr/ERROR: .* writes to table public.drifted fail/,
+	'the update is refused while it cannot spare a capture that lacks a column');
+$writer->query_safe('ROLLBACK; BEGIN; LOCK TABLE busy IN ROW EXCLUSIVE MODE');
 my $said = messages('postgres', 'postgres', 'ALTER EXTENSION outbox UPDATE');
 
-$writer->query_safe('INSERT INTO busy VALUES (1); COMMIT');
+$writer->query_safe(q{INSERT INTO busy VALUES (1); COMMIT});
 $writer->quit;
-is(on_drift(), 'foreign_owned plain strict', 'the update moves captures to on_drift => error');
-is(tables_with($said, 'now has'), 'foreign_owned plain', '... and names each that it has changed');
-is(tables_with($said, 'keeps'), 'busy drifted', '... and each that it has left, as in use or lacking a column');
+is(on_drift(), 'busy foreign_owned plain strict', 'the update moves captures to on_drift => error, also one in use');
+is(tables_with($said, 'now has'), 'busy foreign_owned plain', '... and names each that it has changed');
+is(tables_with($said, 'keeps'), 'drifted', '... and the one that it has left, because it lacks a column');
 unlike(messages('postgres', 'owner', 'INSERT INTO drifted (v) VALUES (2)'), qr/ERROR/, '... whose writes go on');
-is(messages('postgres', 'postgres', hint_for($said, $_)), '', "the hint for $_ runs") foreach qw(busy foreign_owned);
-is(on_drift(), 'busy plain strict', '... and one finishes the move, while the other takes it back');
-like(messages('postgres', 'owner', 'ALTER TABLE plain DROP id; INSERT INTO plain VALUES (1)'),
+is(messages('postgres', 'postgres', hint_for($said, 'foreign_owned')), '', 'the hint runs');
+is(on_drift(), 'busy plain strict', '... and takes the move back');
+like(messages('postgres', 'app', 'ALTER TABLE foreign_owned DROP id; INSERT INTO foreign_owned VALUES (1)'),
+	qr/\A\S* ?WARNING: .* is not what outbox.capture\(\) was told/, '... so a write without its key only warns');
+like(messages('postgres', 'owner', 'ALTER TABLE busy DROP id; INSERT INTO busy VALUES (1)'),
 	qr/ERROR: .* is not what outbox.capture\(\) was told/, 'a write without its key now fails');
 like(messages('postgres', 'owner', "DROP TABLE $_"), qr/ERROR: .*cannot drop/, "$_ cannot be dropped")
   foreach qw(busy messages);
