@@ -84,7 +84,7 @@ typedef struct OutboxCapture
 	bool		old_values;
 	bool		split_key_changes;
 	bool		warn_on_drift;
-	bool		fail_on_drift;	/* only the last release's SQL objects write this */
+	bool		fail_on_drift;	/* this decides only with the last release's SQL objects */
 
 	const char *money_locale;	/* NULL: money is written as in the locale C */
 	bool		confined;		/* the trigger's WHEN is left to the trigger function */

@@ -202,7 +202,7 @@ BEGIN
         'old_values', coalesce(old_values, false), 'unchanged_updates', coalesce(unchanged_updates, false),
         'split_key_changes', on_key_change OPERATOR(pg_catalog.=) 'split',
         'subject_column', subject_column, 'version_column', version_column, 'dataschema', dataschema,
-        'replicated', coalesce(replicated, false), 'warn_on_drift', on_drift OPERATOR(pg_catalog.=) 'warning');
+        'replicated', coalesce(replicated, false), 'fail_on_drift', on_drift OPERATOR(pg_catalog.=) 'error');
     PERFORM outbox.capture_check(settings, on_key_change, on_truncate, on_drift, header_columns);
     IF header_columns OPERATOR(pg_catalog.<>) '{}' THEN
         settings := pg_catalog.jsonb_set(pg_catalog.jsonb_set(settings, '{header_names}',

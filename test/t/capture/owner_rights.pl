@@ -117,7 +117,8 @@ foreach my $arguments (q{projection => 'project'}, q{condition => 'meddle()', co
 	is(sql("INSERT INTO meddled VALUES (1, 'fine'); $settings"), sql($settings), "the writer's settings are unchanged: $arguments");
 }
 
-as_owner(q{CREATE TABLE versioned (id int PRIMARY KEY, version int); SELECT outbox.capture('versioned', version_column => 'version');
+as_owner(q{CREATE TABLE versioned (id int PRIMARY KEY, version int); SELECT outbox.capture('versioned', version_column => 'version',
+	on_drift => 'warning');
 	ALTER TABLE versioned ALTER version TYPE text; INSERT INTO versioned VALUES (1, 'first')});
 is(sql(q{SELECT aggregate_version, headers ->> 'outbox-drift' FROM outbox.events WHERE aggregate_type = 'versioned'}),
 	'|integer column "version" is missing', 'a version column that has become text does not publish an address in memory');
