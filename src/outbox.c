@@ -12,7 +12,6 @@
 #include "fmgr.h"
 #include "miscadmin.h"
 #include "tcop/utility.h"
-#include "utils/fmgroids.h"
 #include "utils/guc.h"
 
 #include "capture/table_queries.h"
@@ -21,8 +20,8 @@
 #include "control/give_way.h"
 #include "control/launcher.h"
 #include "control/overloads.h"
-#include "enqueue/lastval.h"
 #include "log/database.h"
+#include "log/lastval.h"
 #include "log/restore_record.h"
 #include "log/standing.h"
 #include "relay/session.h"
@@ -55,8 +54,8 @@ object_access(ObjectAccessType access, Oid class_id, Oid object_id, int sub_id, 
 
 	if (previous_object_access_hook)
 		previous_object_access_hook(access, class_id, object_id, sub_id, arg);
-	if (access == OAT_FUNCTION_EXECUTE && object_id == F_LASTVAL)
-		outbox_lastval_check();
+	if (access == OAT_FUNCTION_EXECUTE)
+		outbox_lastval_note_call(object_id);
 	if (IsBinaryUpgrade)
 		return;
 	if (access == OAT_POST_CREATE && class_id == RelationRelationId && creating_extension)

@@ -553,6 +553,7 @@ BEGIN
     FOR tries_left IN REVERSE 99..0 LOOP
         DECLARE
             has_table boolean := false;
+            violated text;
         BEGIN
             -- Waits for whoever has written, or has claimed rows FOR UPDATE to publish them, and lets nobody do so until
             -- the commit, readers excepted: who wrote before is seen below, who writes afterwards has the trigger.
@@ -584,7 +585,17 @@ BEGIN
                     HINT = 'Let condition and backlog depend only on the row. Use now() instead of clock_timestamp().';
             END IF;
             EXIT;
-        EXCEPTION WHEN deadlock_detected THEN
+        EXCEPTION WHEN unique_violation THEN
+            -- The refusal of an event names no constraint.
+            GET STACKED DIAGNOSTICS violated = CONSTRAINT_NAME;
+            IF violated <> '' THEN
+                RAISE;
+            END IF;
+            RAISE unique_violation USING
+                MESSAGE = format('different rows in the backlog of table %s have the same event id', "table"),
+                DETAIL = format('Only one of them could be published: %s.', SQLERRM),
+                HINT = 'Delete the rows that only repeat another one, or pass event_id => ''gen_random_uuid()''.';
+        WHEN deadlock_detected THEN
             IF NOT has_table THEN
                 RAISE;
             ELSIF tries_left = 0 OR clock_timestamp() > deadline THEN
@@ -910,9 +921,11 @@ DECLARE
     example bigint;
     blocks record;
     advice CONSTANT text := 'List them with SELECT * FROM outbox.dead_letters; repair the cause, and run '
-        'SELECT outbox.redrive(); to give up one event instead, run '
+        '%s to give up one event instead, run '
         'SELECT outbox.discard(''unwanted'', event_id) FROM outbox.dead_letters WHERE position = %s;';
     price CONSTANT text := ' -- A redriven event that was skipped arrives after later ones of its aggregate.';
+    -- Under block and park, outbox.redrive() refuses a skipped dead letter that is not named.
+    by_name CONSTANT text := 'SELECT outbox.redrive(event_id) FROM outbox.dead_letters ORDER BY position;';
     has_skipped boolean;
     repeats text;
 BEGIN
@@ -955,7 +968,9 @@ BEGIN
     IF n > 0 THEN
         RETURN QUERY
             SELECT 'dead_letters', format('dead letters: %s; last error: %s', concat(CASE WHEN n = most THEN 'at least ' END, n), outbox.last_failure('{f,b,p}')),
-                   concat(repeats, format(advice, example), CASE WHEN has_skipped THEN price END);
+                   concat(repeats, format(advice, CASE WHEN has_skipped AND current_setting('outbox.poison_policy') <> 'skip'
+                                                       THEN by_name ELSE 'SELECT outbox.redrive();' END, example),
+                          CASE WHEN has_skipped THEN price END);
     END IF;
 END $$;
 CALL outbox.declare_reason('aggregates_blocked', 'critical', found_by => 'outbox.failure_findings',
@@ -1931,6 +1946,10 @@ BEGIN
                 'except_columns', (r.definition -> 'except_columns') || former, 'former_names', former))
     FROM outbox.rules r
     WHERE r.kind = $2 AND r.target = $3 AND r.id = rule_id AND r.definition ? 'except_columns' AND former IS NOT NULL;
+    -- A stored definition may lack fail_on_drift because that was once the default. So a choice gets a key of its own.
+    PERFORM outbox.rule_write(r.carrier, r.id, r.definition || '{"warn_on_drift": true}')
+    FROM outbox.rules r
+    WHERE r.kind = $2 AND r.target = $3 AND r.id = rule_id AND settings -> 'fail_on_drift' = 'false';
     RETURN rule_id;
 END $$;
 CALL outbox.fix_settings('outbox.rule_check');
@@ -2052,7 +2071,7 @@ BEGIN
         'old_values', coalesce(old_values, false), 'unchanged_updates', coalesce(unchanged_updates, false),
         'split_key_changes', on_key_change OPERATOR(pg_catalog.=) 'split',
         'subject_column', subject_column, 'version_column', version_column, 'dataschema', dataschema,
-        'replicated', coalesce(replicated, false), 'warn_on_drift', on_drift OPERATOR(pg_catalog.=) 'warning');
+        'replicated', coalesce(replicated, false), 'fail_on_drift', on_drift OPERATOR(pg_catalog.=) 'error');
     PERFORM outbox.capture_check(settings, on_key_change, on_truncate, on_drift, header_columns);
     IF header_columns OPERATOR(pg_catalog.<>) '{}' THEN
         settings := pg_catalog.jsonb_set(pg_catalog.jsonb_set(settings, '{header_names}',

@@ -77,9 +77,11 @@ DECLARE
     example bigint;
     blocks record;
     advice CONSTANT text := 'List them with SELECT * FROM outbox.dead_letters; repair the cause, and run '
-        'SELECT outbox.redrive(); to give up one event instead, run '
+        '%s to give up one event instead, run '
         'SELECT outbox.discard(''unwanted'', event_id) FROM outbox.dead_letters WHERE position = %s;';
     price CONSTANT text := ' -- A redriven event that was skipped arrives after later ones of its aggregate.';
+    -- Under block and park, outbox.redrive() refuses a skipped dead letter that is not named.
+    by_name CONSTANT text := 'SELECT outbox.redrive(event_id) FROM outbox.dead_letters ORDER BY position;';
     has_skipped boolean;
     repeats text;
 BEGIN
@@ -122,7 +124,9 @@ BEGIN
     IF n > 0 THEN
         RETURN QUERY
             SELECT 'dead_letters', format('dead letters: %s; last error: %s', concat(CASE WHEN n = most THEN 'at least ' END, n), outbox.last_failure('{f,b,p}')),
-                   concat(repeats, format(advice, example), CASE WHEN has_skipped THEN price END);
+                   concat(repeats, format(advice, CASE WHEN has_skipped AND current_setting('outbox.poison_policy') <> 'skip'
+                                                       THEN by_name ELSE 'SELECT outbox.redrive();' END, example),
+                          CASE WHEN has_skipped THEN price END);
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.failure_findings() IS 'events that have failed, for outbox.health(): up to 1,000 of each kind are counted';

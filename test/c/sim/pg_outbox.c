@@ -10,9 +10,9 @@
 
 #include "enqueue/event.h"
 #include "enqueue/event_id.h"
-#include "enqueue/lastval.h"
 #include "log/citus.h"
 #include "log/clock_record.h"
+#include "log/lastval.h"
 #include "log/log.h"
 #include "log/log_scan.h"
 #include "relay/audit.h"
@@ -225,7 +225,7 @@ outbox_event_id_may_be_reused(const OutboxCatalog *catalog)
 	return false;
 }
 
-/* ---------- src/enqueue/lastval.c ---------- */
+/* ---------- src/log/lastval.c ---------- */
 
 void
 outbox_lastval_hide(const OutboxCatalog *catalog)

@@ -122,6 +122,14 @@ foreach my $db (qw(postgres shop))
 	like($error_of->($_), qr/exists already\nDETAIL: .*another event.*\nHINT: .*id of its own/,
 		"$db: it cannot give the id to another event: " . substr($_, 0, 45))
 	  foreach @others;
+
+	my $adopt = q{SELECT outbox.adopt('twice', aggregate_type => '''a''', aggregate_id => 'n', event_type => '''e''',
+		payload => 'to_jsonb(n)', backlog => 'true', %s)};
+	$node->safe_psql($db, q{CREATE TABLE twice AS SELECT md5('twice')::uuid AS id, n FROM generate_series(1, 2) n});
+	my $refusal = ($node->psql($db, sprintf($adopt, q{event_id => 'id'})))[2];
+	my ($argument) = $refusal =~ /have the same event id.*HINT: .* or pass (event_id => '[^']*')/s;
+
+	is($node->safe_psql($db, sprintf($adopt, $argument // 'no hint')), 2, "$db: nor can a backlog, but the hint works");
 }
 
 # The kit has a short test for the usual headers. These differ from a usual or a reserved one by at most one edit.

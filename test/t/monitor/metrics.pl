@@ -96,6 +96,8 @@ ok(wait_for_query($node, $db, 'SELECT applied = 50 FROM outbox.subscriptions'), 
 add_source($node);
 $node->safe_psql($db, q{SELECT outbox.bridge('} . source_conninfo($node) . q{')});
 ok(wait_for_query($node, $db, 'SELECT last_contact_at IS NOT NULL AND lag IS NOT NULL FROM outbox.bridge_status'), 'a source is read');
+# The call of bridge() has restarted the workers.
+ok(wait_for_query($node, $db, q{SELECT state = 'active' AND lag IS NOT NULL FROM outbox.subscriptions}), 'the subscription is back');
 
 my $host = $node->host;
 $ENV{DATA_SOURCE_NAME} = "user=watcher host=$host port=" . $node->port . " dbname=$db sslmode=disable";

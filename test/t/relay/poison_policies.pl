@@ -201,6 +201,14 @@ is_state('s1', join(' ', map { "e$_=published" } 1 .. 6), 'skip: all published')
 is(stored('s1'), 'e1 e3 e5 e6 e2 e4', 'skip: the dead ones after those that were behind them');
 size_limit(2000);
 policy('skip');
+events('s3', 'bg');
+is_state('s3', 'e1=failed e2=published', 'skip');
+policy('block');
+size_limit(100_000);
+follow_remedy(remedy('dead_letters'), qr/redrive/);
+is_state('s3', 'e1=published e2=published', "under block, health()'s remedy redrives a skipped dead letter");
+size_limit(2000);
+policy('skip');
 events('s2', 'bgb');
 is_state('s2', 'e1=failed e2=published e3=failed', 'skip');
 is(discard("aggregate_type => 'a', event_type => 'e1'"), 1, 'skip: one discarded');
