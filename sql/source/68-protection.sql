@@ -9,6 +9,7 @@ DECLARE
     class pg_class := (SELECT c FROM pg_class c WHERE c.oid = target);
     kind record;
     existing regprocedure;
+    owner regrole;
     function text;
 BEGIN
     FOR kind IN
@@ -25,6 +26,15 @@ BEGIN
               AND (NOT kind.is_needed OR (p.proowner, p.pronamespace) <> (class.relowner, class.relnamespace))
         LOOP
             EXECUTE format('DROP FUNCTION %s', existing);
+        END LOOP;
+
+        FOR existing, owner IN
+            SELECT p.oid, p.proowner FROM pg_proc p
+            WHERE p.proname = kind.name AND p.proargtypes[0] = class.reltype AND NOT kind.is_needed
+        LOOP
+            RAISE WARNING 'table % cannot be dropped yet', target USING
+                DETAIL = 'The function that protects it belongs to another role.',
+                HINT = format('As role %s, run DROP FUNCTION %s;', owner, existing);
         END LOOP;
 
         IF kind.is_needed

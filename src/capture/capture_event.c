@@ -104,13 +104,20 @@ fails_on_drift(const OutboxCapture *capture)
 
 /*
  * Whether to leave out the value of a subject or a header because of this complaint, which may be NULL. The event then
- * says so in *drift. With on_drift => 'error' the value stays, and the check of the event refuses it.
+ * says so in *drift. With on_drift => 'error', a complaint is an error.
  */
 static bool
 leaves_out(const OutboxCapture *capture, const char *what, const char *complaint, const char **drift)
 {
-	if (complaint == NULL || fails_on_drift(capture))
+	if (complaint == NULL)
 		return false;
+	if (fails_on_drift(capture))
+		ereport(ERROR,
+				(errcode(ERRCODE_INVALID_PARAMETER_VALUE),
+				 errmsg("captured event of \"%s\" cannot have its \"%s\"", capture->aggregate_type, what),
+				 errdetail("The column's value %s.", complaint),
+				 errhint("Correct the value with an UPDATE, even if you want to delete the row. To leave such values out, "
+						 "call outbox.capture() with on_drift => 'warning' and the other arguments in outbox.captures.")));
 	ereport(WARNING,
 			(errcode(ERRCODE_INVALID_PARAMETER_VALUE),
 			 errmsg("captured event of \"%s\" is enqueued without its \"%s\"", capture->aggregate_type, what),

@@ -15,6 +15,11 @@ BEGIN
        OR TG_TAG = 'DROP TABLE' AND current_setting('outbox.allow_reset', true) = 'on' THEN
         RETURN;
     END IF;
+    -- Each dump begins with these settings. Its DROP TRIGGER misses a later capture, and after a refusal pg_restore
+    -- would go on, and add the dump's rows to those that the table has.
+    IF NOT current_setting('check_function_bodies')::boolean AND NOT current_setting('row_security')::boolean THEN
+        RETURN;
+    END IF;
     triggers := ARRAY(SELECT d.objid FROM pg_event_trigger_dropped_objects() d WHERE d.object_type = 'trigger');
     FOR dropped IN
         SELECT d.objid, format('%I.%I', d.address_names[1], d.address_names[2]) AS table_name

@@ -91,6 +91,7 @@ SELECT outbox.capture('notes', on_drift => 'error', header_columns => '{"title":
 SQL
 like(messages(q{CALL outbox.backfill('notes', batch_size => 1)}), qr/ERROR: .*CONTEXT: [^\n]*\(0,2\)[^\n]*"notes"/s,
 	'an error names the row that makes no valid event');
+like(messages('DELETE FROM notes'), qr/ERROR: .*"notes".*"title".*HINT: +Correct/s, "a write's error names the header and the remedy");
 app(q{UPDATE notes SET title = 'b' WHERE ctid = '(0,2)'; CALL outbox.backfill('notes')});
 is(ids_of('notes.snapshot'), '1 2 3', '... and the backfill continues after it is corrected');
 

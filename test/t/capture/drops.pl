@@ -117,6 +117,28 @@ sub check_restores
 		is(events_of_a_row(), 1, '... a row has its event');
 		like(migrate($DROP), $REFUSED, '... and the table is protected again');
 	}
+	return if $ending ne 'uncapture';
+
+	# The extension's triggers then have other names than those which the dump drops.
+	fresh($CREATE, $call);
+	system_or_bail('pg_dump', '-Fc', '-f', $dump, '-d', $node->connstr($db));
+	is(migrate($call), '', "$db: the table is captured again after a dump");
+	is((run_command([ 'pg_restore', '--clean', '--if-exists', '-d', $node->connstr($db), $dump ]))[1],
+		'', '... which still restores with --clean');
+	is(events_of_a_row(), 1, '... and a row has its event');
+	return;
+}
+
+sub check_new_owner
+{
+	fresh($CREATE, $CALLS{uncapture});
+	$node->safe_psql($db, q{CREATE ROLE heir LOGIN; SELECT outbox.grant_producer('heir');
+		GRANT USAGE, CREATE ON SCHEMA app TO heir; ALTER TABLE app."T" OWNER TO heir});
+	my ($remedy) = migrate(q{SET client_min_messages = warning; SELECT outbox.uncapture('app."T"')}, 'heir')
+	  =~ /HINT: +As role app, run (.*);/;
+
+	is(migrate($remedy // 'no hint'), '', "the kit's uncapture() tells a new owner what the former one must drop");
+	is(migrate($DROP, 'heir'), '', '... and the table can then be dropped');
 	return;
 }
 
@@ -189,6 +211,7 @@ foreach my $edition (qw(postgres shop))
 	}
 }
 check_kit();
+check_new_owner();
 
 $db = 'postgres';
 check_cascades();

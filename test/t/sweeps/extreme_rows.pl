@@ -15,6 +15,7 @@ my $nats = OutboxNats->start;
 my $node = sanitized_cluster('main', nats => $nats, extra => <<"CONF");
 outbox.archive_directory = '$archive'
 outbox.max_attempts = 1
+outbox.poison_policy = skip
 outbox.max_payload = 2MB
 log_statement = none
 log_min_error_statement = panic
