@@ -107,9 +107,10 @@ check_engine(Table *table)
 		return false;
 	table->may_replace = row[0] != '1';
 	if (strstr(row, "\t1") != NULL)
-		ereport(WARNING,
-				(errmsg("ClickHouse table \"%s\" can lose its newest rows in a power failure", server->table),
-				 errhint("Run in ClickHouse: ALTER TABLE %s MODIFY SETTING fsync_after_insert = 1, fsync_part_directory = 1", server->table)));
+		return outbox_clickhouse_fail(server,
+									  "the table can lose its newest rows in a power failure. "
+									  "Run in ClickHouse: ALTER TABLE %s MODIFY SETTING fsync_after_insert = 1, fsync_part_directory = 1",
+									  server->table);
 	return true;
 }
 

@@ -249,10 +249,7 @@ check_start(DatabaseSource *source, int64_t first)
 	bool		good;
 
 	if (cli_database_value(source->database, "SELECT 1 WHERE has_function_privilege('outbox.removed_between'::regproc, 'EXECUTE')") == NULL)
-	{
-		fprintf(stderr, "outbox-replay: warning: without outbox.removed_between() it is unknown whether retention has removed wanted events\n");
-		return true;
-	}
+		return outbox_source_fail(&source->base, "this role may not ask whether retention has removed wanted events; call outbox.grant_reader() for it");
 	result = run_filtered(source, removed_query, 4, first, source->filter->to_position);
 	good = result != NULL && PQgetisnull(result, 0, 0);
 	if (result != NULL && !good)

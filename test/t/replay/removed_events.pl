@@ -83,6 +83,9 @@ is(dry_run($node, $db, "from_time => '$since'"), 300, 'a later time is complete'
 like(replay_command(@as_reader, '--behind', 900), qr/^2: .*between positions 901 and 1000/, 'the command does not go on among removed events');
 like(replay_command(@as_reader, '--from', '2000-01-01'), qr/^2: .*between positions 1 and 1000/, 'or take their time');
 like(replay_command(@as_reader), qr/^0: .*^all +300 /ms, 'it takes what the log has');
+$node->safe_psql($db, 'REVOKE EXECUTE ON FUNCTION outbox.removed_between FROM reader');
+like(replay_command(@as_reader, '--behind', 900), qr/^2: .*outbox.grant_reader/, 'a role that cannot tell is refused');
+$node->safe_psql($db, q{SELECT outbox.grant_reader('reader')});
 
 # ---------------------------------------------------------- while it is stopped
 

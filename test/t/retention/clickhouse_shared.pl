@@ -118,6 +118,7 @@ sub answer_insert_only
 	($status, $body) = (200, "answer\t1\t\n") if $request =~ /system\.settings/;
 	($status, $body) = (200, "answer\t\n") if $request =~ /any\(engine\)/;
 	($status, $body) = (200, "answer\t" . ($request =~ /name = 'old'/ ? 0 : 1) . "\t0\n") if $request =~ /fsync_after/;
+	($status, $body) = (200, "answer\t1\t1\n") if $request =~ /fsync_after/ && $request =~ /name = 'hasty'/;
 	print {$client} "HTTP/1.1 $status Status\r\nConnection: close\r\nContent-Length: " . length($body) . "\r\n\r\n$body";
 	return close($client);
 }
@@ -132,6 +133,8 @@ if ($mock == 0)
 my $mock_url = 'http://archive@127.0.0.1:' . $listener->sockport;
 alter_system($two, "outbox.archive_url = '$mock_url/old'");
 like(purge_all($two, $db), qr/^kept\|10\|.*Grant SELECT/, 'a table that may replace rows and cannot be searched gets nothing');
+alter_system($two, "outbox.archive_url = '$mock_url/hasty'");
+like(purge_all($two, $db), qr/^kept\|10\|.*MODIFY SETTING fsync_after_insert = 1/, 'nor does one that flushes no insert');
 alter_system($two, "outbox.archive_url = '$mock_url/outbox_events'");
 is(purge_all($two, $db), 'removed|10|0|', 'the documented table needs no SELECT');
 kill('KILL', $mock);
