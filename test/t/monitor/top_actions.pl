@@ -445,7 +445,7 @@ sql(q{SELECT outbox.enqueue_text('big', 'third', 'cause', repeat('x', 6000))});
 wait_for_query($relay, 'postgres', q{SELECT state = 'parked' FROM outbox.dead_letters WHERE event_type = 'cause'});
 sql(q{SELECT outbox.enqueue('big', 'third', 'follower', '{}') FROM generate_series(1, 210)});
 wait_for_query($relay, 'postgres', 'SELECT count(*) = 211 FROM outbox.dead_letters');
-is(join(' ', (plain_top($relay, qw(monitor -v dead)))[1] =~ / big +third +(\w+)/g), 'follower ' x 200 . 'cause',
+is(join(' ', (plain_top($relay, qw(monitor -v dead)))[1] =~ /(?<!aggregate) big +third +(\w+)/g), 'follower ' x 200 . 'cause',
 	'many parked dead letters do not hide their cause');
 
 note 'a commit without an answer';

@@ -137,7 +137,7 @@ enqueue_run('blocked', 600, payload => $middle);
 ok(wait_for_query($node, $db, q{SELECT count(*) = 1 FROM outbox.blocked_aggregates}), 'policy block');
 is(states_of('blocked'), 'published 299, failed 1, pending 300', 'its successors wait');
 update_stream(-1, 'true');
-is($node->safe_psql($db, q{SELECT outbox.redrive()}), '2', 'redriven');
+is($node->safe_psql($db, q{SELECT sum(outbox.redrive(event_id)) FROM outbox.dead_letters}), '2', 'redriven');
 ok(wait_published($node, $db), 'all pass');
 is(states_of('blocked'), 'published 600', 'and are published');
 
