@@ -594,7 +594,8 @@ BEGIN
             RAISE unique_violation USING
                 MESSAGE = format('different rows in the backlog of table %s have the same event id', "table"),
                 DETAIL = format('Only one of them could be published: %s.', SQLERRM),
-                HINT = 'Delete the rows that only repeat another one, or pass event_id => ''gen_random_uuid()''.';
+                HINT = 'Delete the rows that only repeat another one, or pass event_id => ''gen_random_uuid()''. '
+                       'New rows then get random ids too.';
         WHEN deadlock_detected THEN
             IF NOT has_table THEN
                 RAISE;
@@ -2443,9 +2444,10 @@ BEGIN
        OR TG_TAG = 'DROP TABLE' AND current_setting('outbox.allow_reset', true) = 'on' THEN
         RETURN;
     END IF;
-    -- Each dump begins with these settings. Its DROP TRIGGER misses a later capture, and after a refusal pg_restore
-    -- would go on, and add the dump's rows to those that the table has.
-    IF NOT current_setting('check_function_bodies')::boolean AND NOT current_setting('row_security')::boolean THEN
+    -- A dump's DROP TRIGGER misses a later capture, and after a refusal the restore would add its rows to the old ones.
+    -- Each dump begins with these settings. A migration tool whose baseline is a dump has them too, but another name.
+    IF TG_TAG = 'DROP TABLE' AND current_setting('application_name') IN ('pg_restore', 'psql')
+       AND NOT current_setting('check_function_bodies')::boolean AND NOT current_setting('row_security')::boolean THEN
         RETURN;
     END IF;
     triggers := ARRAY(SELECT d.objid FROM pg_event_trigger_dropped_objects() d WHERE d.object_type = 'trigger');

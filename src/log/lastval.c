@@ -24,10 +24,10 @@ outbox_lastval_hide(const OutboxCatalog *catalog)
 		last_drawn = nextval_internal(catalog->lastval_guard, false);
 }
 
-static void
-refuse_if_hidden(void)
+void
+outbox_lastval_note_call(Oid function)
 {
-	const OutboxCatalog *catalog = outbox_database_catalog(true);
+	const OutboxCatalog *catalog = function != F_LASTVAL || last_drawn == 0 ? NULL : outbox_database_catalog(true);
 
 	if (catalog == NULL || !OidIsValid(catalog->lastval_guard) ||
 		pg_class_aclcheck(catalog->lastval_guard, GetUserId(), ACL_SELECT | ACL_USAGE) != ACLCHECK_OK)
@@ -38,14 +38,4 @@ refuse_if_hidden(void)
 				 errmsg("lastval() cannot be used after an event"),
 				 errdetail("An event draws from a sequence, so lastval() would not return the id of your row."),
 				 errhint("Use INSERT ... RETURNING, or currval() with the name of the sequence. See docs/drivers.md.")));
-}
-
-void
-outbox_lastval_note_call(Oid function)
-{
-	/* A statement that draws a number may read it with lastval(), and is prepared as a whole before it draws. */
-	if (function == F_NEXTVAL)
-		last_drawn = 0;
-	else if (function == F_LASTVAL && last_drawn != 0)
-		refuse_if_hidden();
 }

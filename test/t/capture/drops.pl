@@ -119,6 +119,12 @@ sub check_restores
 	}
 	return if $ending ne 'uncapture';
 
+	# The test's own name would replace that of pg_restore.
+	delete local $ENV{PGAPPNAME};
+	fresh($CREATE, $call);
+	like(migrate("SET application_name = tool; SET check_function_bodies = off; SET row_security = off; $DROP"),
+		$REFUSED, "$db: a migration is refused after a baseline that is a dump");
+
 	# The extension's triggers then have other names than those which the dump drops.
 	fresh($CREATE, $call);
 	system_or_bail('pg_dump', '-Fc', '-f', $dump, '-d', $node->connstr($db));

@@ -63,8 +63,8 @@ foreach my $db (sort keys %edition)
 		  foreach sort keys %write;
 		is(verdict($node, $db, $role, "$enqueue; INSERT INTO plain DEFAULT VALUES"),
 			'right', "$name: it works again after an INSERT without an event");
-		is(source_sql($node, $role, "$enqueue; SELECT nextval('ids') = lastval()", $db),
-			't', "$name: also in the statement that draws");
+		is(verdict($node, $db, $role, "$write{'a captured INSERT'}; INSERT INTO plain SELECT WHERE false"),
+			expected($db, $role), "$name: an INSERT that draws nothing does not change that");
 		is( verdict(
 				$node, $db, $role,
 				"BEGIN; $write{'a captured INSERT'}; PREPARE TRANSACTION 'a'; COMMIT PREPARED 'a'"),
