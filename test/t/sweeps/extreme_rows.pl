@@ -40,6 +40,7 @@ my %VALUES = (
 	uuid => [ 'gen_random_uuid()', q{repeat('0', 32)}, q{repeat('f', 32)} ],
 	'timestamp with time zone' => [ 'now()', q{'-infinity'}, q{'infinity'}, q{'4714-11-24 00:00+00 BC'}, q{'294276-12-31 23:59+00'} ],
 	interval => [ q{'1 s'}, q{'-178000000 years'}, q{'178000000 years'}, q{'0'} ],
+	int8range => [ q{'[1,2)'}, q{'empty'}, q{'(,)'}, q{'[-9223372036854775808,9223372036854775807)'} ],
 	text => [ q{'x'}, q{''}, $LONG, $NOISE, q(E'{"%s%n\r\n') ],
 	name => [ q{'x'}, q{''}, $LONG ],
 	bytea => [ q{'x'}, q{''}, $NOISE, q{'\xff00'} ],
