@@ -62,7 +62,8 @@ sql_in('postgres', 'CREATE DATABASE busy TEMPLATE updated');
 dump_to('updated', 'full');
 dump_to('updated', 'schema', '--schema-only');
 my $listed = 'SELECT * FROM outbox.captures; SELECT * FROM outbox.guards';
-my $original = sql_in('updated', $listed);
+# The changelog has the new default of on_drift.
+my $original = sql_in('updated', $listed) =~ s/\|split\|error\|\Kwarning/error/r;
 
 install_current($install);
 $node->restart;
