@@ -37,7 +37,7 @@ function mockClock(t: TestContext, { adapter }: Client) {
 }
 
 describe('a worker', () => {
-	it('commits a handler of an hour, also during a stop', async t => {
+	it('commits a handler of an hour within its timeoutMs, also during a stop', async t => {
 		const f = await Fixture.begin(t, extensionUrl, onPg)
 		let onBegun = () => {}
 		const begun = new Promise<void>(resolve => (onBegun = resolve))
@@ -49,7 +49,7 @@ describe('a worker', () => {
 		}
 		await f.put('a/placed')
 		const clock = mockClock(t, f.client)
-		const worker = f.work({ placed })
+		const worker = f.work({ placed }, { timeoutMs: 180 * MINUTE_MS })
 		await begun
 		for (let minute = 0; minute < 60; minute++) await clock.pass(MINUTE_MS)
 		const stopped = worker.stop()
@@ -58,7 +58,7 @@ describe('a worker', () => {
 		await stopped
 		clock.end()
 		assert.deepEqual(await f.effects(), ['a/placed'])
-		assert.deepEqual(f.log.map(line => /has run for a minute/.test(line)), [true])
+		assert.deepEqual(f.log, [])
 	})
 
 	it('sleeps no longer than its pollIntervalMs, however long it has been idle', async t => {

@@ -67,13 +67,14 @@ def worker_of(name: str, client: Any, options: dict[str, Any]) -> Worker:
     if options.get("hooks"):
         hooks.register(queue, client)
     listen = options.get("listen", True)
+    timeout = {"timeout": options["timeoutMs"] / 1000} if "timeoutMs" in options else {}
     return Worker(
         queue,
         concurrency=options["concurrency"],
         grace=1,
-        timeout=options.get("timeoutMs", 0) / 1000 or None,
         poll_interval=options.get("pollMs", 0) / 1000 or None,
         listen=listen if isinstance(listen, bool) else url_of(options, listen),
+        **timeout,
     )
 
 
