@@ -16,7 +16,8 @@ BEGIN
         UNION ALL
         SELECT p.tableoid, p.oid, p.proname, p.pronamespace FROM pg_proc p
     ), dependents AS MATERIALIZED (
-        SELECT d.classid, d.objid, o.name IN ('events', '_events', 'history', 'pending_positions') AS uses_events
+        SELECT d.classid, d.objid,
+               o.name IN ('events', '_events', 'history', 'enqueued_events', 'pending_positions') AS uses_events
         FROM objects o
         JOIN pg_depend d ON d.refclassid = o.class AND d.refobjid = o.oid
         WHERE o.schema = 'outbox_kit'::regnamespace AND d.deptype = 'n'

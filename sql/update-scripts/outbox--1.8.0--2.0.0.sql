@@ -299,6 +299,31 @@ COMMENT ON COLUMN outbox.events.attempts IS 'how often the event itself was refu
 COMMENT ON COLUMN outbox.events.next_attempt_at IS 'the earliest time at which a failed event is tried again';
 COMMENT ON COLUMN outbox.events.last_error IS 'the source, code and text of the last failure';
 COMMENT ON COLUMN outbox.events.agg_key IS 'the key of the index on aggregates; outbox.history() uses it';
+CREATE FUNCTION outbox.is_current_xid(xid) RETURNS boolean
+LANGUAGE c STABLE STRICT PARALLEL RESTRICTED AS 'MODULE_PATHNAME', 'outbox_is_current_xid';
+COMMENT ON FUNCTION outbox.is_current_xid IS 'whether this is the id of the current transaction or of a part of it';
+CREATE FUNCTION outbox.enqueued_positions() RETURNS bigint[]
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT ARRAY(SELECT l.position FROM outbox.log l
+                 WHERE l.created_at >= transaction_timestamp() AND outbox.is_current_xid(l.xmin))
+$$;
+COMMENT ON FUNCTION outbox.enqueued_positions IS 'part of outbox.enqueued_events(): the positions of its events';
+CREATE FUNCTION outbox.enqueued_events() RETURNS SETOF outbox.events
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    positions bigint[];
+BEGIN
+    IF NOT has_table_privilege('outbox.events', 'SELECT') THEN
+        RAISE insufficient_privilege USING MESSAGE = 'permission denied for view events',
+            HINT = 'Call outbox.grant_reader() for this role in the test''s database.';
+    END IF;
+    positions := outbox.enqueued_positions();
+    RETURN QUERY SELECT * FROM outbox.events e WHERE e.position = ANY (positions) ORDER BY e.position;
+END $$;
+COMMENT ON FUNCTION outbox.enqueued_events IS
+'returns the events that this transaction has enqueued, in order. It is for tests, and may scan all events';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'reader', 'EXECUTE', unnest('{enqueued_positions, enqueued_events}'::name[]), '2.0.0';
 INSERT INTO outbox.privileges VALUES ('producer', 'INSERT', 'events');
 INSERT INTO outbox.privileges VALUES ('reader', 'SELECT', 'events'), ('reader', 'EXECUTE', 'history');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'position_of'), ('reader', 'EXECUTE', 'position_of');
@@ -3172,7 +3197,17 @@ BEGIN
     EXECUTE format('LISTEN %I', channel);
     RETURN channel;
 END $$;
-INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('consumer', 'EXECUTE', 'listen', '1.7.0');
+CREATE FUNCTION outbox.may_listen() RETURNS boolean LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT has_function_privilege('outbox.listen(text, bigint)', 'EXECUTE')
+           AND r.rolconnlimit < 0 AND d.datconnlimit < 0
+    FROM pg_roles r, pg_database d
+    WHERE r.rolname = SESSION_USER AND d.datname = current_database()
+$$;
+COMMENT ON FUNCTION outbox.may_listen IS
+'returns whether a library may open a connection for outbox.listen() unasked. It may not if the role lacks that
+function, or if the login or the database has a limit of connections';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+VALUES ('consumer', 'EXECUTE', 'listen', '1.7.0'), ('consumer', 'EXECUTE', 'may_listen', '2.0.0');
 
 -- ---- sql/install/queue/failing.sql
 
@@ -3211,6 +3246,123 @@ SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe_queue, receive, take, give_back, put_message, erase_received}'::name[]), '1.6.0';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('operator', 'EXECUTE', 'erase_received', '1.6.0');
+
+-- ---- sql/install/queue/attempts.sql
+
+CREATE FUNCTION outbox.refuse_commit() RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RAISE invalid_transaction_termination USING MESSAGE = 'a handler of outbox must not commit',
+        DETAIL = 'The transaction was rolled back, and its messages stay in their queue.',
+        HINT = 'Let the handler return. Whoever has called outbox.begin_attempt() runs CLOSE outbox_seal, and commits.';
+END $$;
+COMMENT ON FUNCTION outbox.refuse_commit IS 'part of outbox.begin_attempt(): the query of its seal, which always fails';
+CREATE FUNCTION outbox.begin_attempt(
+    queue text, event_ids uuid[], attempt_key bigint, traceparent text DEFAULT NULL, seal boolean DEFAULT true)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s' AS $$
+DECLARE
+    ignored text;
+BEGIN
+    IF pg_try_advisory_xact_lock(hashtextextended('outbox.attempt ' || attempt_key::text, 0)) IS NOT TRUE THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'attempt_key is null, or another attempt has it',
+            HINT = 'Choose 64 random bits for each attempt.';
+    ELSIF cardinality(event_ids) = 1 AND event_ids[1] IS NOT NULL THEN
+        ignored := outbox.take(queue, event_ids[1]);
+    ELSE
+        ignored := outbox.take_many(queue, event_ids);
+    END IF;
+    IF traceparent IS NOT NULL THEN
+        IF traceparent COLLATE "C" ~ '^00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}$'
+            AND traceparent COLLATE "C" !~ '-0{16,}-'
+        THEN
+            ignored := set_config('outbox.traceparent', traceparent, true);
+        END IF;
+    END IF;
+    IF seal IS NOT FALSE THEN
+        EXECUTE 'DECLARE outbox_seal CURSOR WITH HOLD FOR SELECT outbox.refuse_commit()';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.begin_attempt IS
+'takes received messages, marks the transaction with a key, and seals it against a COMMIT of the handler. Call it first
+in the transaction that does the work. It waits at most a second for a lock';
+CREATE FUNCTION outbox.give_back_many(queue text, messages text) RETURNS integer
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lock_timeout = '200ms' AS $$
+DECLARE
+    parsed jsonb;
+    m record;
+    is_back boolean;
+    total integer := 0;
+BEGIN
+    BEGIN
+        parsed := messages::jsonb;
+    EXCEPTION WHEN untranslatable_character OR invalid_text_representation THEN
+        -- An escaped backslash is spelled out first, so that it cannot begin another escape.
+        parsed := regexp_replace(replace(messages COLLATE "C", E'\\\\', E'\\u005c'),
+                                 E'\\\\u(0000|00[89a-f].|0[1-9a-f]..|[1-9a-f]...)', chr(63), 'gi')::jsonb;
+    END;
+    IF jsonb_typeof(parsed) IS DISTINCT FROM 'array' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'messages must be a JSON array of objects';
+    END IF;
+    FOR m IN
+        SELECT r.*, r.wait_ms * interval '1 ms' AS wait
+        FROM jsonb_to_recordset(parsed) r (event_id uuid, attempt integer, outcome text, error text, wait_ms float8)
+    LOOP
+        IF m.outcome = 'snooze' THEN
+            is_back := outbox.snooze_message(queue, m.event_id, m.attempt, m.wait);
+        ELSIF m.outcome = 'release' THEN
+            is_back := outbox.give_back(queue, m.event_id, m.attempt, NULL, m.wait);
+        ELSIF m.outcome IN ('retry', 'park') AND m.error IS NOT NULL THEN
+            is_back := outbox.give_back(queue, m.event_id, m.attempt, m.error, m.wait);
+        ELSE
+            RAISE invalid_parameter_value USING MESSAGE = format('event %s has an invalid outcome', m.event_id),
+                DETAIL = 'It must be "release" or "snooze", or else "retry" or "park" with an error.';
+        END IF;
+        IF is_back AND m.outcome = 'park' THEN
+            PERFORM outbox.park_message(queue, m.event_id);
+        END IF;
+        total := total + is_back::integer;
+    END LOOP;
+    RETURN total;
+END $$;
+COMMENT ON FUNCTION outbox.give_back_many IS
+'gives received messages back, each with its outcome, and returns how many were still there to be given back. Call it
+after the rollback. It waits at most 200 ms for a lock';
+CREATE FUNCTION outbox.running_attempts(attempt_keys bigint[])
+RETURNS TABLE (attempt_key bigint, pid integer, idle_ms bigint)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    role text := current_setting('role');
+BEGIN
+    PERFORM set_config('role', 'none', true), pg_stat_clear_snapshot();
+    RETURN QUERY
+        SELECT key, l.pid, CASE WHEN a.state LIKE 'idle%'
+                                THEN 1000 * extract(epoch FROM clock_timestamp() - a.state_change) ELSE 0 END::bigint
+        FROM unnest(attempt_keys) key
+        JOIN pg_locks l
+          ON (l.classid::bigint << 32 | l.objid::bigint) = hashtextextended('outbox.attempt ' || key::text, 0)
+        JOIN pg_stat_activity a ON a.pid = l.pid
+        WHERE l.locktype = 'advisory' AND l.objsubid = 1 AND l.granted AND a.datname = current_database();
+    PERFORM set_config('role', role, true);
+END $$;
+COMMENT ON FUNCTION outbox.running_attempts IS
+'returns those of these attempts whose transactions last, and for how long each has been waiting for its client';
+CREATE FUNCTION outbox.terminate_attempts(attempt_keys bigint[]) RETURNS integer
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    role text := current_setting('role');
+    pids integer[] := ARRAY(SELECT DISTINCT a.pid FROM outbox.running_attempts(attempt_keys) a);
+    total integer;
+BEGIN
+    PERFORM set_config('role', 'none', true);
+    SELECT count(*) FILTER (WHERE pg_terminate_backend(pid)) INTO total FROM unnest(pids) pid;
+    PERFORM set_config('role', role, true);
+    RETURN total;
+END $$;
+COMMENT ON FUNCTION outbox.terminate_attempts IS
+'tells the sessions of these attempts to end, even during a statement, and returns their number. It does not wait';
+INSERT INTO outbox.privileges (kind, privilege, object, since)
+SELECT 'consumer', 'EXECUTE',
+    unnest('{refuse_commit, begin_attempt, give_back_many, running_attempts, terminate_attempts}'::name[]), '2.0.0';
 
 -- ---- sql/install/queue/health.sql
 
@@ -4482,6 +4634,24 @@ BEGIN
     -- The update runs this again.
     FOR privilege IN SELECT outbox.privileges_of('public') LOOP
         EXECUTE pg_catalog.format('GRANT %s TO PUBLIC', privilege);
+    END LOOP;
+END $$;
+
+-- ---- sql/update/2.0.0/attempts.sql
+
+-- Whoever may take a message may use a library, even with only a part of a consumer's privileges.
+DO $$
+DECLARE
+    handler text;
+BEGIN
+    FOR handler IN
+        SELECT CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::pg_catalog.regrole::pg_catalog.text END
+        FROM pg_catalog.pg_proc p, pg_catalog.aclexplode(p.proacl) a
+        WHERE p.oid = 'outbox.take(text, uuid)'::pg_catalog.regprocedure AND a.grantee <> p.proowner
+    LOOP
+        EXECUTE pg_catalog.format(
+            'GRANT EXECUTE ON FUNCTION outbox.refuse_commit, outbox.begin_attempt, outbox.give_back_many, '
+            'outbox.running_attempts, outbox.terminate_attempts, outbox.may_listen TO %s', handler);
     END LOOP;
 END $$;
 

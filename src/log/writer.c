@@ -32,6 +32,8 @@
 /* Rows that are this large together are written. */
 #define MAX_BYTES (64 * 1024)
 
+PG_FUNCTION_INFO_V1(outbox_is_current_xid);
+
 /* Our own are for what others insert or remove, see standing.c. Notes pg_repack's. */
 static bool
 has_triggers(OutboxWriter *writer)
@@ -189,4 +191,11 @@ outbox_writer_close(OutboxWriter *writer)
 	}
 	FreeExecutorState(writer->estate);
 	table_close(writer->relation, NoLock);
+}
+
+/* outbox.is_current_xid(xid) RETURNS boolean, which tells by its xmin whether this transaction has written a row. */
+Datum
+outbox_is_current_xid(PG_FUNCTION_ARGS)
+{
+	PG_RETURN_BOOL(TransactionIdIsCurrentTransactionId(PG_GETARG_TRANSACTIONID(0)));
 }
