@@ -14,7 +14,8 @@ use OutboxContractCases;
 use OutboxContractChecks;
 use Test::More;
 
-our @EXPORT = qw(check_seal check_errors check_steering check_signals check_hanging check_timeout check_leniency);
+our @EXPORT =
+  qw(check_seal check_errors check_steering check_signals check_outside check_hanging check_timeout check_leniency);
 our @EXPORT_OK = qw(cases_of handle_cases measurements);
 
 my $has_failed = 'failed_at IS NOT NULL AND NOT leased';
@@ -235,35 +236,54 @@ sub _check_log_and_traces
 	return;
 }
 
-sub _refuses_outside
+sub _can
 {
-	my ($worker) = @_;
+	my ($worker, $case) = @_;
 	my %cannot_pass = cannot_pass($worker->client);
 
-	return $cannot_pass{'accepts an event without a transaction'};
+	return !$cannot_pass{$case};
 }
 
-sub _check_accepted_outside
+# The first attempt has these steps, and the second has none.
+sub _check_refused
 {
-	my ($workers) = @_;
-	my $warnings = sub { scalar grep { $_->{log} eq 'warning' && $_->{text} =~ /transaction/ } $_->lines('log') };
-	my %before = map { $_ => $warnings->() } @$workers;
+	my ($workers, $case, @steps) = @_;
 
-	$_->put('outside/1', [ (step(enqueue_outside => 'issued')) x 2 ]) foreach @$workers;
-	eventually($workers, 'events without a transaction are accepted', sub { $_->have_left('outside/1') });
-	each_is($workers, '... and stored', sub { $_->effects_of('outside') }, 'nothing, 2 events');
-	each_is($workers, '... with one warning', sub { $warnings->() - $before{$_} }, 1);
+	$_->put("$case/1", \@steps, []) foreach @$workers;
+	eventually($workers, "$case fails its attempt",
+		sub { $_->have_left("$case/1") && grep { $_->{error} =~ /transaction/i } $_->log_of("$case/1") });
+	each_is($workers, '... and leaves nothing', sub { $_->effects_of($case) }, 'nothing, 0 events');
 	return;
 }
 
-sub _check_refused_outside
+# These steps do what they should, although their attempt then fails.
+sub _check_lasting
+{
+	my ($workers, $case, $effects, @steps) = @_;
+
+	$_->put("$case/1", [ step(write => 'x'), @steps, step(fail => 'on purpose') ], []) foreach @$workers;
+	eventually($workers, "$case passes",
+		sub { $_->have_left("$case/1") && grep { $_->{error} eq 'on purpose' } $_->log_of("$case/1") });
+	each_is($workers, '... and outlasts the rollback', sub { $_->effects_of($case) }, $effects);
+	return;
+}
+
+# What a handler, and other code of its process, may do outside the handler's transaction.
+sub check_outside
 {
 	my ($workers) = @_;
+	my ($read, $write, $event) = (step('read_outside'), step(write_outside => 'a'), step(enqueue_outside => 'issued'));
+	my @with_steps = grep { _can($_, 'has the steps of the part outside') } @$workers;
+	my @seeing = grep { _can($_, 'sees a write outside') } @with_steps;
 
-	$_->put('outside/1', [ step(enqueue_outside => 'issued') ], []) foreach @$workers;
-	eventually($workers, 'an event without a transaction is refused',
-		sub { $_->have_left('outside/1') && grep { $_->{error} =~ /transaction/ } $_->log_of('outside/1') });
-	each_is($workers, '... and not stored', sub { $_->effects_of('outside') }, 'nothing, 0 events');
+	_check_refused($workers, 'an event without a transaction', $event);
+	_check_refused(\@seeing, 'a write outside', step(write => 'x'), $write);
+	_check_refused(\@seeing, 'a caught refusal', step(write => 'x'), step(try => $write));
+	_check_refused(\@seeing, 'a write after a meant call', step(meant => $read), $write);
+
+	_check_lasting(\@with_steps, 'a meant write', '1:a, 1 events', step(meant => $write, $event));
+	_check_lasting(\@with_steps, 'a request beside a handler', '1:a, 1 events',
+		$read, step(request => $read, $write, step(enqueue => 'issued')));
 	return;
 }
 
@@ -309,8 +329,6 @@ sub check_signals
 		return $failed > 0 && $failed < @durations;
 	});
 	_check_derived_id($workers);
-	_check_accepted_outside([ grep { !_refuses_outside($_) } @$workers ]);
-	_check_refused_outside([ grep { _refuses_outside($_) } @$workers ]);
 	return;
 }
 
