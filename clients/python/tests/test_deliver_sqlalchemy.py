@@ -69,13 +69,12 @@ async def test_an_async_session(shop, driver):
     assert shop.effects() == []
 
 
-@pytest.mark.parametrize("include_commit", [False, True])
-def test_a_hook_that_removes_its_scoped_session_spares_that_of_the_test(shop, include_commit):
+def test_a_hook_that_removes_its_scoped_session_spares_that_of_the_test(shop):
     engine = create_engine("postgresql+psycopg://")
     sessions = scoped_session(sessionmaker(engine))
     queue = Queue(shop.queue, sessions)
 
-    @queue.around(include_commit=include_commit)
+    @queue.around
     @contextmanager
     def like_a_request(event):
         yield

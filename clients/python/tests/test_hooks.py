@@ -27,40 +27,40 @@ def queue(shop):
     return queue
 
 
-def test_hooks_nest_in_their_order_and_only_the_option_includes_the_commit(shop, queue):
+def test_hooks_nest_in_their_order_and_surround_the_commit_unless_they_take_the_transaction(shop, queue):
     seen = []
 
     def noting(name):
         @contextmanager
-        def hook(event):
+        def hook(event, connection=None):
             seen.append(name)
             yield
             seen.append((name, shop.effects()))
 
         return hook
 
-    queue.around(include_commit=True)(noting("a"))
-    queue.around(noting("b"), include_commit=True)
-    queue.around()(noting("c"))
-    queue.around(noting("d"))
+    queue.around()(noting("a"))
+    queue.around(noting("b"))
+    queue.around(pass_transaction=True)(noting("c"))
+    queue.around(noting("d"), pass_transaction=True)
     shop.put("1")
     shop.work(queue)
     assert seen == ["a", "b", "c", "d", ("d", []), ("c", []), ("b", ["1"]), ("a", ["1"])]
 
 
-def test_a_hook_cannot_include_the_commit_inside_one_that_does_not(queue):
-    queue.around(lambda event: nullcontext())
-    with pytest.raises(ValueError, match="include_commit"):
-        queue.around(lambda event: nullcontext(), include_commit=True)
+def test_a_plain_hook_cannot_be_inside_one_that_takes_the_transaction(queue):
+    queue.around(lambda event, connection: nullcontext(), pass_transaction=True)
+    with pytest.raises(ValueError, match="pass_transaction=True last"):
+        queue.around(lambda event: nullcontext())
 
 
-@pytest.mark.parametrize(("include_commit", "effects", "parked"), [(False, [], ["1"]), (True, ["1"], [])])
+@pytest.mark.parametrize(("pass_transaction", "effects", "parked"), [(True, [], ["1"]), (False, ["1"], [])])
 def test_an_error_at_the_end_of_a_hook_undoes_what_is_not_committed(
-    shop, queue, caplog, include_commit, effects, parked
+    shop, queue, caplog, pass_transaction, effects, parked
 ):
-    @queue.around(include_commit=include_commit)
+    @queue.around(pass_transaction=pass_transaction)
     @contextmanager
-    def hook(event):
+    def hook(event, connection=None):
         yield
         raise KeyError("too late")
 
@@ -68,11 +68,12 @@ def test_an_error_at_the_end_of_a_hook_undoes_what_is_not_committed(
     shop.work(queue)
     assert (shop.effects(), list(shop.errors())) == (effects, parked)
     assert "too late" in caplog.text
+    assert ("is handled" in caplog.text) == bool(effects)
 
 
-@pytest.mark.parametrize("include_commit", [False, True])
-def test_a_hook_cannot_hide_the_error_of_its_handler(shop, queue, include_commit):
-    queue.around(lambda event: suppress(Exception), include_commit=include_commit)
+@pytest.mark.parametrize("pass_transaction", [False, True])
+def test_a_hook_cannot_hide_the_error_of_its_handler(shop, queue, pass_transaction):
+    queue.around(lambda *_: suppress(Exception), pass_transaction=pass_transaction)
     shop.put("fails", "works")
     shop.work(queue)
     assert (shop.effects(), list(shop.errors())) == (["works"], ["fails"])
@@ -80,7 +81,7 @@ def test_a_hook_cannot_hide_the_error_of_its_handler(shop, queue, include_commit
 
 def test_a_hook_cannot_hide_a_failed_commit(shop):
     queue = Queue(shop.queue, psycopg.connect)
-    queue.around(lambda event: suppress(Exception), include_commit=True)
+    queue.around(lambda event: suppress(Exception))
 
     @queue.on("placed")
     def handle(event, connection):
@@ -95,9 +96,9 @@ def test_a_hook_cannot_hide_a_failed_commit(shop):
 def test_a_hook_cannot_hide_the_veto_of_an_inner_hook(shop, queue):
     queue.around(lambda event: suppress(Exception))
 
-    @queue.around
+    @queue.around(pass_transaction=True)
     @contextmanager
-    def veto(event):
+    def veto(event, connection):
         yield
         raise KeyError("not this tenant")
 
@@ -137,28 +138,25 @@ def test_a_hook_that_cannot_run_its_handler_is_named(shop, queue, hook):
     assert (shop.effects(), hook.__name__ in shop.errors()["1"]) == ([], True)
 
 
-def test_only_the_option_passes_the_transaction(shop, queue, caplog):
+def test_only_the_option_passes_the_transaction(shop, queue):
     seen = []
     queue.around(lambda event, extra="default": nullcontext(seen.append(extra)))
     with pytest.raises(TypeError, match="pass_transaction"):
         queue.around(lambda event: nullcontext(), pass_transaction=True)
+    with pytest.raises(TypeError, match="pass_transaction"):
+        queue.around(lambda event, connection: nullcontext())
     shop.put("1")
     shop.work(queue)
-    assert (seen, shop.effects(), "pass_transaction" in caplog.text) == (["default"], ["1"], False)
-
-    queue.around(lambda event, connection: nullcontext())
-    shop.work(queue)
-    assert "pass_transaction" in caplog.text
+    assert (seen, shop.effects()) == (["default"], ["1"])
 
 
-@pytest.mark.parametrize("include_commit", [False, True])
-def test_a_hook_with_the_session_also_surrounds_the_flush_and_its_listeners(shop, include_commit):
+def test_a_hook_with_the_session_also_surrounds_the_flush_and_its_listeners(shop):
     sessions, inside, seen = sessionmaker(create_engine("postgresql+psycopg://")), [], []
     queue = pg_outbox.sqlalchemy.Queue(shop.queue, sessions)
     for name in "before_commit", "before_flush", "after_commit":
         listen(sessions, name, lambda *_, name=name: seen.append((name, bool(inside))))
 
-    @queue.around(pass_transaction=True, include_commit=include_commit)
+    @queue.around(pass_transaction=True)
     @contextmanager
     def hook(event, session):
         session.execute(text("SET LOCAL app.tenant = 'acme'"))
@@ -173,7 +171,7 @@ def test_a_hook_with_the_session_also_surrounds_the_flush_and_its_listeners(shop
     shop.put("1")
     shop.work(queue)
     assert shop.effects() == ["acme"]
-    assert seen == [("before_commit", True), ("before_flush", True), ("after_commit", include_commit)]
+    assert seen == [("before_commit", True), ("before_flush", True), ("after_commit", False)]
 
 
 @pytest.mark.parametrize("error", [Snooze(60), RetryAfter(60), Park("never")])

@@ -151,7 +151,7 @@ def test_signals_and_callbacks_see_what_they_see_in_a_request(shop):
             effects.create(name="b")
 
     queue = Queue(shop.queue, using="tenants")
-    queue.around(lambda event: as_tenant(event.aggregate_id), include_commit=True)
+    queue.around(lambda event: as_tenant(event.aggregate_id))
     queue.on("placed")(lambda event: work())
     pre_save.connect(saving)
     post_save.connect(saved)
@@ -242,22 +242,29 @@ def test_a_spy_sees_the_calls_of_the_handler(shop):
 
 def test_a_hook_cannot_keep_its_atomic_open_beyond_the_commit(shop, caplog):
     queue = Queue(shop.queue)
-    queue.around(lambda event: transaction.atomic(), include_commit=True)
+    queue.around(lambda event: transaction.atomic())
     queue.on("placed")(lambda event: Effect.objects.create(name=event.aggregate_id))
-    with pytest.raises(transaction.TransactionManagementError, match="include_commit"), transaction.atomic():
+    with pytest.raises(transaction.TransactionManagementError, match="pass_transaction"), transaction.atomic():
         queue.deliver("order", "delivered", "placed", {})
     shop.put("1")
     shop.work(queue)
     assert "is handled" not in caplog.text
-    assert (shop.effects(), "include_commit" in shop.errors()["1"]) == ([], True)
+    assert (shop.effects(), "pass_transaction=True" in shop.errors()["1"]) == ([], True)
+
+    queue = Queue(shop.queue)
+    queue.around(lambda event, connection: transaction.atomic(), pass_transaction=True)
+    queue.on("placed")(lambda event: Effect.objects.create(name=event.aggregate_id))
+    shop.put("2")
+    shop.work(queue)
+    assert shop.effects() == ["2"]
 
 
 def test_a_hook_and_later_handlers_can_use_a_cursor_in_its_own_thread(shop, caplog):
     queue, kept = Queue(shop.queue), []
 
-    @queue.around(include_commit=True, pass_transaction=True)
+    @queue.around
     @contextmanager
-    def hook(event, connection):
+    def hook(event):
         kept.append(connection.cursor())
         yield
         kept[-1].execute("INSERT INTO effects VALUES (%s)", [f"after {event.aggregate_id}"])
@@ -275,7 +282,7 @@ def test_a_hook_can_wrap_the_statements_of_a_handler_and_of_its_callbacks(shop):
         seen.extend(values)
         return execute(sql, values, *arguments)
 
-    queue.around(lambda event, own: own.execute_wrapper(note), include_commit=True, pass_transaction=True)
+    queue.around(lambda event: connection.execute_wrapper(note))
 
     @queue.on("placed")
     def handle(event):

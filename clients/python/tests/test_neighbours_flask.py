@@ -33,7 +33,7 @@ def app():
 def queue(shop, app):
     with app.app_context():
         queue = Queue(shop.queue, db.session)
-    queue.around(lambda event: app.app_context(), include_commit=True)
+    queue.around(lambda event: app.app_context())
     return queue
 
 
