@@ -20,7 +20,7 @@ my @released_command = ('env', "PYTHONPATH=$ENV{OUTBOX_RELEASES}/$release/client
 check_contract(
 	clients => [qw(psycopg psycopg_async asyncpg sqlalchemy sqlalchemy_async django)],
 	batch_lease_seconds => 60,
-	needs_version => '1.8.0',
+	needs_version => '2.0.0',
 	command => \@command,
 	released_commands => { $release => \@released_command });
 done_testing();

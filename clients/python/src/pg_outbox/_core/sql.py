@@ -24,6 +24,14 @@ class Statement(NamedTuple):
         numbers = range(1, len(self.values) + 1)
         return self.sql.format(*(f"CAST({style.format(number)} AS text)" for number in numbers))
 
+    def with_literals(self) -> str:
+        """A text without parameters can share a round trip with other statements."""
+        return self.sql.format(*map(_literal, self.values))
+
+
+def _literal(text: str) -> str:
+    return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
+
 
 class MessageOptions(TypedDict, total=False):
     """The options of outbox.put_message(). None is like leaving one out."""
@@ -99,12 +107,10 @@ def _call(function: str, arguments: Mapping[str, object]) -> Statement:
     return Statement(f"SELECT outbox.{function}({named})::text", values)
 
 
-# A COMMIT has to run the query of a held cursor, and this one fails. So only the library, which closes the cursor
-# first, can commit. The CLOSE also fails in a failed transaction, and in any later one.
-SEAL = "DECLARE outbox_seal CURSOR WITH HOLD FOR SELECT current_setting('a handler of outbox must not commit')"
+# Without this, the COMMIT after begin_attempt() fails. It fails itself in a failed transaction, and in any later one.
 UNSEAL = "CLOSE outbox_seal"
 
-ALLOW_TESTING = "SET LOCAL outbox.queue_testing = on"
+ALLOW_TESTING = Statement("SET LOCAL outbox.queue_testing = on")
 
 MAY_READ_EVENTS = Statement("SELECT has_table_privilege('outbox.events', 'SELECT')")
 ENQUEUED_EVENTS = Statement("""
@@ -122,34 +128,16 @@ def is_write(sql: str) -> bool:
     return sql.lstrip()[:6].upper() in ("INSERT", "UPDATE", "DELETE") or sql.startswith("SELECT outbox.enqueue(")
 
 
-def _literal(text: str) -> str:
-    return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
-
-
-def take(queue: str, event_ids: Sequence[str], lock_key: int, traceparent: str | None) -> str:
-    """It has no parameters, so it can share a round trip with other statements.
-
-    The server evaluates arguments from left to right, so the outer call gives the handler its own lock_timeout back.
-    The advisory lock shows other sessions whether the transaction lasts, and who runs it, even behind a pooler.
-    The trace goes to all events of the transaction, including those of captured tables.
-    """
-    calls = f"set_config('lock_timeout', '1000', true), pg_try_advisory_xact_lock({lock_key})"
-    if len(event_ids) == 1:
-        calls += f", outbox.take({_literal(queue)}, '{event_ids[0]}')"
-    else:
-        calls += f", outbox.take_many({_literal(queue)}, '{{{','.join(event_ids)}}}')"
+def begin_attempt(queue: str, event_ids: Sequence[str], key: int, traceparent: str | None) -> Statement:
+    """It takes the messages, and seals the transaction. The key names that transaction to other sessions."""
+    values = [queue, _array_of(event_ids), str(key)]
     if traceparent:
-        calls += f", set_config('outbox.traceparent', {_literal(traceparent)}, true)"
-    return f"SELECT set_config('lock_timeout', current_setting('lock_timeout'), num_nulls({calls}) IS NOT NULL)"
+        return Statement("SELECT outbox.begin_attempt({}, {}::uuid[], {}::bigint, {})", [*values, traceparent])
+    return Statement("SELECT outbox.begin_attempt({}, {}::uuid[], {}::bigint)", values)
 
 
 def discard(queue: str, event_id: str) -> Statement:
     return Statement("SELECT outbox.take({}, {}::uuid)::text", [queue, event_id])
-
-
-def _with_lock_timeout(milliseconds: int) -> str:
-    """The sub-select makes it a condition that the server checks once, before it reads the first row."""
-    return f"WHERE (SELECT set_config('lock_timeout', '{milliseconds}', true)) IS NOT NULL"
 
 
 # In seconds. A batch's lease must also last while the batch is halved.
@@ -158,29 +146,20 @@ BATCH_LEASE = 60
 
 
 def receive(queue: str, count: int, *, as_batch: bool) -> Statement:
-    """Its rows have the fields of a Message."""
+    """Its rows have the fields of a Message. The server checks the condition once, before it calls the function."""
     function, lease = ("receive_many", BATCH_LEASE) if as_batch else ("receive", _LEASE)
     sql = f"""
         SELECT event_id::text, event_type, aggregate_type, aggregate_id, aggregate_version, subject, attempt,
             coalesce(headers, jsonb_build_object())::text, payload::text,
             CASE WHEN payload IS NULL THEN encode(data, 'hex') END
         FROM outbox.{function}({{}}, {{}}::integer, '{lease} s')
-        {_with_lock_timeout(1000)}"""
+        WHERE (SELECT set_config('lock_timeout', '1s', true)) IS NOT NULL"""
     return Statement(sql, [queue, str(count)])
 
 
-def give_back(queue: str, rows: Sequence[Mapping[str, object]]) -> Statement:
-    """The loop receives nothing during this call, and repeats it anyway, so the wait for a lock is short."""
-    sql = f"""
-        SELECT CASE
-            WHEN snooze THEN outbox.snooze_message(queue, id, attempt, seconds * interval '1 s')
-            WHEN NOT outbox.give_back(queue, id, attempt, error, seconds * interval '1 s') THEN false
-            WHEN park THEN outbox.park_message(queue, id) END
-        FROM {{}} AS queue,
-            json_to_recordset({{}}::json)
-                AS m (id uuid, attempt integer, error text, seconds float8, park boolean, snooze boolean)
-        {_with_lock_timeout(200)}"""
-    return Statement(sql, [queue, json.dumps(rows)])
+def give_back_many(queue: str, messages: Sequence[Mapping[str, object]]) -> Statement:
+    """json.dumps() escapes all beyond ASCII, so the server can replace what its encoding lacks."""
+    return Statement("SELECT outbox.give_back_many({}, {})", [queue, json.dumps(messages)])
 
 
 # Whether a worker's functions exist, whether the role may call them, and the role as a literal.
@@ -189,40 +168,34 @@ ACCESS = Statement("""
     SELECT count(oid) = count(*),
         has_schema_privilege('outbox', 'USAGE') AND bool_and(has_function_privilege(oid, 'EXECUTE')),
         quote_literal(current_user)
-    FROM unnest(ARRAY['receive', 'receive_many', 'take', 'take_many', 'give_back', 'park_message', 'snooze_message'])
-        AS needed
+    FROM unnest(ARRAY['receive', 'receive_many', 'begin_attempt', 'take', 'take_many', 'give_back_many', 'give_back',
+        'park_message', 'snooze_message', 'running_attempts', 'terminate_attempts']) AS needed
     LEFT JOIN pg_proc ON proname = needed AND pronamespace = 'outbox'::regnamespace""")
 
-MAY_LISTEN = Statement("SELECT has_function_privilege('outbox.listen(text, bigint)', 'EXECUTE')")
+MAY_LISTEN = Statement("SELECT outbox.may_listen()")
 
 IS_READ_COMMITTED = Statement("SELECT current_setting('default_transaction_isolation') = 'read committed'")
 
-# The first column says whether connections are limited. The others tell the server, the database and the role.
-LIMIT_AND_PLACE = Statement("""
-    SELECT greatest(rolconnlimit, datconnlimit) >= 0, extract(epoch FROM pg_postmaster_start_time())::text,
-        current_setting('port'), datname::text, current_user::text
-    FROM pg_roles, pg_database
-    WHERE rolname = session_user AND datname = current_database()""")
+# It tells the server, the database and the role.
+PLACE = Statement("""
+    SELECT extract(epoch FROM pg_postmaster_start_time())::text, current_setting('port'), current_database()::text,
+        current_user::text""")
 
 
 def listen(queue: str, pid: int) -> Statement:
-    return Statement("SELECT outbox.listen({}, {}::bigint)", [queue, str(pid)])
+    """Its result is the channel, or null. A read-only session may be on a server that gets no more messages."""
+    sql = "SELECT CASE WHEN current_setting('transaction_read_only') = 'off' THEN outbox.listen({}, {}::bigint) END"
+    return Statement(sql, [queue, str(pid)])
 
 
-def _of_lock_holders(column: str, lock_keys: Sequence[int]) -> Statement:
-    sql = f"""
-        SELECT {column}
-        FROM (SELECT pid, classid::bigint << 32 | objid::bigint AS key FROM pg_locks
-              WHERE locktype = 'advisory' AND objsubid = 1 AND granted
-                AND database = (SELECT oid FROM pg_database WHERE datname = current_database())) AS held
-        WHERE key = ANY (string_to_array({{}}, ',')::bigint[])"""
-    return Statement(sql, [",".join(map(str, lock_keys))])
+def running_attempts(keys: Sequence[int]) -> Statement:
+    """Its rows have the keys of the transactions that last."""
+    return Statement("SELECT attempt_key FROM outbox.running_attempts({}::bigint[])", [_array_of(keys)])
 
 
-def lasting_transactions(lock_keys: Sequence[int]) -> Statement:
-    """Its rows have the keys that are still locked."""
-    return _of_lock_holders("key", lock_keys)
+def terminate_attempts(keys: Sequence[int]) -> Statement:
+    return Statement("SELECT outbox.terminate_attempts({}::bigint[])", [_array_of(keys)])
 
 
-def end_sessions(lock_keys: Sequence[int]) -> Statement:
-    return _of_lock_holders("pg_terminate_backend(pid)", lock_keys)
+def _array_of(items: Sequence[object]) -> str:
+    return "{" + ",".join(map(str, items)) + "}"

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Iterable
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from .._core.errors import Park, RetryAfter, describe, steering_of
 from .._core.message import Message
@@ -11,16 +11,15 @@ from .._core.sql import BATCH_LEASE
 
 class GivenBack(NamedTuple):
     message: Message
-    error: str | None
-    """It is None for a message that was not tried."""
+    outcome: Literal["retry", "park", "snooze", "release"]
+    """A message that was not tried is released."""
+    error: str | None = None
     seconds: float | None = None
     """It replaces the queue's own wait."""
-    park: bool = False
-    snooze: bool = False
 
 
 def _untried(messages: Iterable[Message], seconds: float | None = None) -> list[GivenBack]:
-    return [GivenBack(message, None, seconds) for message in messages]
+    return [GivenBack(message, "release", seconds=seconds) for message in messages]
 
 
 class Batch:
@@ -59,11 +58,12 @@ class Batch:
         if len(part) > 1 and not was_interrupted and seconds is None:
             return self._halve(part)
         others = self._remove_successors_of(part) if seconds is None else self._remove_all()
-        text, park = describe(error), isinstance(steering, Park)
-        return [GivenBack(message, text, seconds, park) for message in part] + _untried(others, seconds)
+        text, parks = describe(error), isinstance(steering, Park)
+        tried = [GivenBack(message, "park" if parks else "retry", text, seconds) for message in part]
+        return tried + _untried(others, seconds)
 
     def snoozed(self, seconds: float) -> list[GivenBack]:
-        return [GivenBack(message, None, seconds, snooze=True) for message in self._remove_all()]
+        return [GivenBack(message, "snooze", seconds=seconds) for message in self._remove_all()]
 
     def release_late_parts(self) -> list[GivenBack]:
         """Call it before a part is tried. The parts that wait for it would lose an attempt when their lease ends."""

@@ -12,7 +12,6 @@ from .._executor.batch import GivenBack
 _RETRY_AFTER = 0.5
 # The role's statement_timeout can be shorter than the wait for a lock.
 _BLOCKED = (LOCK_NOT_AVAILABLE, QUERY_CANCELED, DEADLOCK_DETECTED)
-_UNTRANSLATABLE = ("22P05", "0A000")
 
 
 class GiveBacks:
@@ -47,7 +46,7 @@ class GiveBacks:
         first = lists[:count]
         given = [each for messages in first for each in messages]
         try:
-            await self._call(given)
+            await self._control.fetch(sql.give_back_many(self._queue, [_item_of(each) for each in given]))
         except Exception as error:
             if sqlstate_of(error) not in _BLOCKED:
                 raise
@@ -58,25 +57,12 @@ class GiveBacks:
         self._on_sent(given)
         return True
 
-    async def _call(self, given: list[GivenBack]) -> None:
-        try:
-            await self._control.fetch(self._statement(given, "utf-8"))
-        except Exception as error:
-            if sqlstate_of(error) not in _UNTRANSLATABLE:
-                raise
-            # The database's encoding lacks a character of an error.
-            await self._control.fetch(self._statement(given, "ascii"))
 
-    def _statement(self, given: list[GivenBack], encoding: str) -> sql.Statement:
-        rows = [
-            {
-                "id": message.id,
-                "attempt": message.attempt,
-                "error": error and error.encode(encoding, "replace").decode(),
-                "seconds": seconds,
-                "park": park,
-                "snooze": snooze,
-            }
-            for message, error, seconds, park, snooze in given
-        ]
-        return sql.give_back(self._queue, rows)
+def _item_of(given: GivenBack) -> dict[str, object]:
+    return {
+        "event_id": given.message.id,
+        "attempt": given.message.attempt,
+        "outcome": given.outcome,
+        "error": given.error,
+        "wait_ms": None if given.seconds is None else given.seconds * 1000,
+    }

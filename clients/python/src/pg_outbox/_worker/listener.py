@@ -94,14 +94,13 @@ class Listener:
     async def _place(self) -> Hashable | None:
         """Returns what tells the database and the role, or None if the worker may not listen.
 
-        Under a limit of connections, a listener could take the last one from a handler.
+        Under a limit of connections, a listener could take the last one from a handler. A URL asks for it anyway.
         """
-        if not await self._control.ask(sql.MAY_LISTEN):
-            return None
         if isinstance(self._source, str):
             return self._source
-        has_limit, *place = (await self._control.fetch(sql.LIMIT_AND_PLACE))[0]
-        return None if has_limit else tuple(place)
+        if not await self._control.ask(sql.MAY_LISTEN):
+            return None
+        return tuple((await self._control.fetch(sql.PLACE))[0])
 
     @contextmanager
     def _joined(self, place: Hashable) -> Iterator[_Group]:
