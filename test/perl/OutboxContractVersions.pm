@@ -65,7 +65,7 @@ sub _check_handled
 	return;
 }
 
-# The first worker has the extension of 1.7.0, and the second that release's kit.
+# The first worker has the extension of the release before $version, and the second that release's kit.
 sub _check_too_old
 {
 	my ($node, $version, @workers) = @_;
@@ -97,11 +97,13 @@ sub _check_old_enough
 	return;
 }
 
-# $version is the oldest release that the library accepts. This starts a server of its own, and can skip the test.
+# $version is the oldest one that the library accepts. This starts a server of its own, and can skip the test.
 sub check_older_databases
 {
 	my ($version, %program) = @_;
-	my $install = release_install('1.7.0');
+	my $is_released = is_since(newest_release(), $version);
+	my $too_old = $is_released ? '1.7.0' : newest_release();
+	my $install = $is_released ? release_install('1.7.0') : release_install($too_old);
 	my $node = new_cluster('older', install_path => $install->{path}, initdb => [ '--encoding=UTF8', '--locale=C' ],
 		extra => "listen_addresses = '127.0.0.1'\noutbox.workers = 0\nlog_statement = none\nmax_connections = 50");
 	my @databases = qw(old_extension old_kit needed_extension needed_kit);
@@ -109,14 +111,15 @@ sub check_older_databases
 	$node->safe_psql('postgres', 'CREATE ROLE owner LOGIN; CREATE ROLE app LOGIN');
 	$node->safe_psql('postgres', "CREATE DATABASE $_ OWNER owner") foreach @databases;
 	$node->safe_psql($_, 'CREATE EXTENSION IF NOT EXISTS outbox') foreach qw(old_extension needed_extension);
-	source_sql($node, 'owner', release_kit('1.7.0'), 'old_kit');
-	source_sql($node, 'owner', release_kit($version), 'needed_kit');
+	source_sql($node, 'owner', release_kit($too_old), 'old_kit');
+	source_sql($node, 'owner', release_kit($is_released ? $version : $too_old), 'needed_kit');
 	OutboxContractWorker::prepare_database($node, $_) foreach @databases;
 	my @workers = map { _waiting_worker($node, $_, $_, %program) } @databases;
 
 	install_current($install);
 	$node->restart;
 	$node->safe_psql('needed_extension', "ALTER EXTENSION outbox UPDATE TO '$version'");
+	run_kit($node, 'needed_kit') if !$is_released;
 	$_->start foreach @workers;
 	_check_too_old($node, $version, @workers[ 0, 1 ]);
 	_check_old_enough($version, @workers[ 2, 3 ]);
@@ -149,8 +152,8 @@ sub check_privileges
 
 	return if !_checks_all($program{client});
 	my @refused = (
-		(map { _worker_without($node, 'postgres', $_, %program) } qw(schema take give_back snooze_message)),
-		(map { _worker_without($node, 'kit', $_, %program) } qw(receive_many take_many park_message)));
+		(map { _worker_without($node, 'postgres', $_, %program) } qw(schema begin_attempt give_back snooze_message)),
+		(map { _worker_without($node, 'kit', $_, %program) } qw(receive_many take_many park_message give_back_many)));
 
 	eventually(\@refused, 'a worker names the grant that it needs', sub { _in_errors($_, $grant) });
 	_check_left_alone(\@refused);

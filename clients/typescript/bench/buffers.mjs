@@ -3,8 +3,8 @@
 import { applyEffect, openOutbox, openPool } from './common.mjs'
 
 const BUFFERS = `
-	SELECT round(sum(shared_blks_hit + shared_blks_read) / sum(calls) FILTER (WHERE query ~ 'outbox.take'), 1) AS buffers
-	FROM pg_stat_statements WHERE query ~ 'outbox.(receive|take|give_back)'`
+	SELECT round(sum(shared_blks_hit + shared_blks_read) / sum(calls) FILTER (WHERE query ~ 'outbox.begin_attempt'), 1) AS buffers
+	FROM pg_stat_statements WHERE query ~ 'outbox.(receive|begin_attempt|give_back)'`
 
 const queue = process.argv[2]
 const [concurrency, messages] = process.argv.slice(3).map(Number)

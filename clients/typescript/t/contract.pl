@@ -18,7 +18,7 @@ my @node = ("$ENV{NEWER_NODE_BIN}/node", '--experimental-strip-types');
 
 check_contract(
 	clients => [qw(pg postgres kysely drizzle typeorm prisma)],
-	needs_version => '1.8.0',
+	needs_version => '2.0.0',
 	command => [ @node, "$library/test/contract/program.ts" ],
 	released_commands => { newest_release() => [ @node, "$library/release/test/contract/program.ts" ] });
 done_testing();

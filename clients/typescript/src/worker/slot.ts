@@ -14,6 +14,7 @@ export interface SlotSetup<Tx> extends AttemptSetup<Tx> {
 	leaseMs: number
 	isStopping(): boolean
 	onCommitted(): void
+	onBatchDeadlocked(): void
 	/** Makes the worker's loop send the give-backs. */
 	wake(): void
 	onDatabaseFailed(error: unknown): void
@@ -47,7 +48,8 @@ export class Slot<Tx> {
 			batch.committed()
 			this.setup.onCommitted()
 		} catch (error) {
-			if (attempt.hasBegun) this.handlerFailed(batch, attempt, error)
+			if (attempt.wasCalledOff) this.setup.giveBacks.add(batch.abandon())
+			else if (attempt.hasBegun) this.handlerFailed(batch, attempt, error)
 			else this.couldNotBegin(batch, error)
 			this.setup.wake()
 		} finally {
@@ -82,7 +84,7 @@ export class Slot<Tx> {
 
 		// During a pause, a single message can be the victim of a batch that still runs.
 		if (isDeadlock(error) && (attempt.messages.length > 1 || batchPause.isActive)) {
-			if (attempt.messages.length > 1) batchPause.noteDeadlock()
+			if (attempt.messages.length > 1) this.setup.onBatchDeadlocked()
 			log.batchDeadlocked(attempt.messages, error)
 			// No message is guilty, and each half could deadlock again. So Park holds only for a single message.
 			const isObeyed = attempt.messages.length > 1 ? asksToWait(error) : steeringOf(error) !== undefined
