@@ -1900,6 +1900,8 @@ CREATE OR REPLACE FUNCTION outbox.rule_save_for(caller oid, kind text, target re
 RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     rule_id bigint;
+    last_id bigint;
+    replaced bigint;
     removed bigint;
     exposed text;
     former  jsonb;
@@ -1953,14 +1955,17 @@ BEGIN
     WHERE r.kind = $2 AND r.target = $3 AND r.name = $4
       AND NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = $3 AND a.attname = f.name);
     -- Triggers fire in the order of their ids, and after a dump without data the sequence starts again.
-    SELECT coalesce(max(t.id), 0) INTO rule_id FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3;
+    SELECT coalesce(max(t.id), 0) INTO last_id FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3;
+    SELECT min(r.id) INTO replaced FROM outbox.rules r WHERE r.kind = $2 AND r.target = $3 AND r.name = $4;
     removed := outbox.rule_remove(kind, target, name);
     IF settings IS NULL THEN
         RETURN removed;
     END IF;
-    LOOP
-        rule_id := greatest(rule_id + 1, outbox.unused_id(kind || '_settings'));
-        EXIT WHEN NOT EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.id = rule_id);
+    -- A replaced rule keeps its id, because pg_restore --clean drops triggers by name. But it leaves the id to a copy.
+    rule_id := replaced;
+    WHILE rule_id IS NULL OR EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.id = rule_id) LOOP
+        last_id := greatest(last_id + 1, outbox.unused_id(kind || '_settings'));
+        rule_id := last_id;
     END LOOP;
 
     -- It goes by way of the table, as a restored definition does, until its TRUNCATE trigger exists.
@@ -2467,12 +2472,6 @@ BEGIN
     -- pg_restore --clean and outbox.uncapture() send DROP TRIGGER. The other commands tear a database down.
     IF TG_TAG IN ('DROP TRIGGER', 'DROP SCHEMA', 'DROP OWNED', 'DROP EXTENSION')
        OR TG_TAG = 'DROP TABLE' AND current_setting('outbox.allow_reset', true) = 'on' THEN
-        RETURN;
-    END IF;
-    -- A dump's DROP TRIGGER misses a later capture, and after a refusal the restore would add its rows to the old ones.
-    -- Each dump begins with these settings. A migration tool whose baseline is a dump has them too, but another name.
-    IF TG_TAG = 'DROP TABLE' AND current_setting('application_name') IN ('pg_restore', 'psql')
-       AND NOT current_setting('check_function_bodies')::boolean AND NOT current_setting('row_security')::boolean THEN
         RETURN;
     END IF;
     triggers := ARRAY(SELECT d.objid FROM pg_event_trigger_dropped_objects() d WHERE d.object_type = 'trigger');

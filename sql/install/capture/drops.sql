@@ -15,12 +15,6 @@ BEGIN
        OR TG_TAG = 'DROP TABLE' AND current_setting('outbox.allow_reset', true) = 'on' THEN
         RETURN;
     END IF;
-    -- A dump's DROP TRIGGER misses a later capture, and after a refusal the restore would add its rows to the old ones.
-    -- Each dump begins with these settings. A migration tool whose baseline is a dump has them too, but another name.
-    IF TG_TAG = 'DROP TABLE' AND current_setting('application_name') IN ('pg_restore', 'psql')
-       AND NOT current_setting('check_function_bodies')::boolean AND NOT current_setting('row_security')::boolean THEN
-        RETURN;
-    END IF;
     triggers := ARRAY(SELECT d.objid FROM pg_event_trigger_dropped_objects() d WHERE d.object_type = 'trigger');
     FOR dropped IN
         SELECT d.objid, format('%I.%I', d.address_names[1], d.address_names[2]) AS table_name

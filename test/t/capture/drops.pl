@@ -122,16 +122,25 @@ sub check_restores
 	# The test's own name would replace that of pg_restore.
 	delete local $ENV{PGAPPNAME};
 	fresh($CREATE, $call);
-	like(migrate("SET application_name = tool; SET check_function_bodies = off; SET row_security = off; $DROP"),
+	like(migrate("SET application_name = psql; SET check_function_bodies = off; SET row_security = off; $DROP"),
 		$REFUSED, "$db: a migration is refused after a baseline that is a dump");
 
-	# The extension's triggers then have other names than those which the dump drops.
+	# The dump drops the triggers by their names, so a repeated call must keep those.
 	fresh($CREATE, $call);
 	system_or_bail('pg_dump', '-Fc', '-f', $dump, '-d', $node->connstr($db));
 	is(migrate($call), '', "$db: the table is captured again after a dump");
 	is((run_command([ 'pg_restore', '--clean', '--if-exists', '-d', $node->connstr($db), $dump ]))[1],
 		'', '... which still restores with --clean');
 	is(events_of_a_row(), 1, '... and a row has its event');
+
+	# The restore of one table would bring it back without its triggers.
+	my @restore = (qw(pg_restore --clean --table T -d), $node->connstr($db), $dump);
+	system_or_bail('pg_dump', '-Fc', '-f', $dump, '-d', $node->connstr($db));
+	my $error = (run_command(\@restore))[1];
+	like($error, qr/uncapture/, "$db: the restore of one table is refused");
+	is($node->safe_psql($db, 'SELECT count(*) FROM app."T"'), 1, '... its primary key keeps the rows from doubling');
+	is(events_of_a_row(), 1, '... and a row still has its event');
+	is(migrate(remedy_in($error)) . (run_command(\@restore))[1], '', '... after the remedy, it passes');
 	return;
 }
 
