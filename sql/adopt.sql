@@ -55,6 +55,8 @@ SELECT * FROM pg_temp.news();
 SELECT "Type", "ProcessedOnUtc" > '2025-01-01' AS marked FROM "OutboxMessages" ORDER BY "Id";
 CREATE TABLE outbox_messages (id uuid PRIMARY KEY, type varchar(255), content jsonb NOT NULL, occurred_on_utc timestamp NOT NULL, processed_on_utc timestamp, error text);
 SET TimeZone = 'Asia/Kolkata';
+SELECT pg_temp.attempt($$SELECT outbox.adopt('outbox_messages', 'ef-core', aggregate_type => '''order''', aggregate_id => 'content ->> ''id''')$$);
+ALTER TABLE outbox_messages DROP CONSTRAINT outbox_messages_pkey, ADD number serial PRIMARY KEY;
 SELECT outbox.adopt('outbox_messages', 'ef-core', aggregate_type => '''order''', aggregate_id => 'content ->> ''id''');
 INSERT INTO outbox_messages VALUES (pg_temp.id(21), 'Made', '{"id": 7}', '2024-10-27 00:30:00');
 RESET TimeZone;

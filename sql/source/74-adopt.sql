@@ -4,7 +4,7 @@
 -- @from log/citus.sql citus_tables citus_refuse
 -- @from enqueue/adopt_presets.sql adoption_column adoption_spring_listener adoption_preset adoption_advise
 -- @from enqueue/adopt_presets.sql adoption_advise_ef_core
--- @from enqueue/adopt_row.sql adoption_complaint adoption_valid_headers adoption_valid_metadata adoption_enqueue
+-- @from enqueue/adopt_row.sql adoption_complaint adoption_valid_metadata adoption_enqueue
 -- @from enqueue/adopt_trigger.sql adoption_marking adoption_named_columns adoption_columns adoption_body
 -- @from enqueue/adopt_trigger.sql adoption_install
 -- @from enqueue/adopt.sql adoption_call adopt unadopt adoptions
@@ -51,7 +51,7 @@ INSERT INTO outbox.privileges
 SELECT 'producer', 'EXECUTE', unnest('{
     citus_tables, citus_refuse,
     adoption_column, adoption_spring_listener, adoption_preset, adoption_advise, adoption_advise_ef_core,
-    adoption_complaint, adoption_valid_headers, adoption_valid_metadata, adoption_enqueue,
+    adoption_complaint, adoption_valid_metadata, adoption_enqueue,
     adoption_call, adoption_marking, adoption_columns, adoption_install, adopt, unadopt}'::name[]);
 INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'adoptions'), ('monitor', 'SELECT', 'adoptions');
 -- These are public, because an update grants nothing to a role that has only some privileges of a producer.

@@ -28,6 +28,16 @@ BEGIN
     END LOOP;
 
     FOR c IN
+        SELECT a."table" FROM outbox.adoptions a JOIN pg_proc p ON p.oid = a.function
+        WHERE p.prosrc ~ 'outbox[.]adoption_(enqueue|valid_metadata)' AND p.prosrc !~ 'WHEN NULL::timestamptz <@'
+        ORDER BY 1
+    LOOP
+        RAISE WARNING 'an INSERT into adopted table % now fails if its metadata is invalid', c."table" USING
+            DETAIL = 'Its event was sent without that header, subject, content type or time.',
+            HINT = 'If its events have had the header outbox-drift, see docs/migrating.md, "New rows".';
+    END LOOP;
+
+    FOR c IN
         SELECT t.oid::regclass AS target, t.relowner::regrole AS owner FROM pg_class t
         WHERE t.oid IN (SELECT s.captured FROM outbox.source_capture s UNION SELECT a."table" FROM outbox.adoptions a)
     LOOP

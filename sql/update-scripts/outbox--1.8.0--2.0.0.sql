@@ -408,6 +408,38 @@ BEGIN
         END IF;
     END IF;
 END $$;
+CREATE OR REPLACE FUNCTION outbox.adoption_advise_ef_core("table" regclass, has_preset_event_id boolean, has_aggregates boolean)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    message_id text := outbox.adoption_column("table", 'messageid');
+    event_id text := (outbox.adoption_preset("table", 'ef-core')).event_id;
+    uuid_columns text[] := ARRAY(
+        SELECT quote_ident(a.attname) FROM pg_attribute a WHERE a.attrelid = "table" AND a.atttypid = 'uuid'::regtype);
+BEGIN
+    IF has_preset_event_id AND message_id = ANY (uuid_columns) AND (event_id = ANY (uuid_columns)) IS NOT TRUE THEN
+        RAISE NOTICE 'column % of table % is not used as the event''s id', message_id, "table" USING
+            DETAIL = 'It has no unique index of its own, and rows with the same id would make only one event.',
+            HINT = format('If each row has its own value, add that index or pass event_id => %L, and adopt again. '
+                          'See docs/migrating.md, "Change an adoption".', message_id);
+    END IF;
+    IF NOT has_aggregates THEN
+        RETURN;
+    END IF;
+    IF EXISTS (SELECT FROM pg_constraint k
+               JOIN pg_attribute a ON a.attrelid = k.conrelid AND a.attnum = k.conkey[1]
+               WHERE k.conrelid = "table" AND k.contype = 'p' AND a.atttypid = 'uuid'::regtype) THEN
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = format('the events of one save to table %s would be out of order', "table"),
+            DETAIL = 'EF Core sorts its INSERTs by the primary key, which is a uuid.',
+            HINT = 'Give the table a numeric key, as docs/migrating.md shows under "EF Core". '
+                   'If the events need no order, leave out aggregate_id.';
+    END IF;
+    RAISE NOTICE 'writers of table % now lock aggregates, and can deadlock', "table" USING
+        DETAIL = 'EF Core sorts the tables of a save by name, so it may lock an aggregate before its row.',
+        HINT = 'Save the rows, and then the messages, in one transaction. See docs/migrating.md, "EF Core".';
+END $$;
+COMMENT ON FUNCTION outbox.adoption_advise_ef_core IS
+'part of outbox.adopt(): refuses a key that shuffles events, and tells the caller of an unused MessageId and of deadlocks';
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{adoption_column, adoption_preset}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{adoption_spring_listener, adoption_advise}'::name[]), '1.4.0';
@@ -430,9 +462,43 @@ EXCEPTION
         GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
         RETURN rtrim(format('%s. %s', SQLERRM, detail));
 END $$;
+CREATE OR REPLACE FUNCTION outbox.adoption_valid_metadata(
+    aggregate_type text, INOUT headers text, INOUT subject text, INOUT content_type text, INOUT occurred_at text,
+    not_before timestamptz, payload_size integer)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    trace jsonb;
+    detail text;
+BEGIN
+    -- Npgsql writes a DateTime that was never set as -infinity.
+    IF NOT isfinite(occurred_at::timestamptz) THEN
+        occurred_at := NULL;
+    END IF;
+    IF jsonb_typeof(headers::jsonb) = 'object' THEN
+        headers := (SELECT jsonb_object_agg(h.key, h.value) FROM jsonb_each_text(headers::jsonb) h WHERE h.value <> '');
+    END IF;
+    -- W3C's Trace Context tells a receiver to ignore an invalid trace, which may have come with any request.
+    trace := jsonb_build_object('traceparent', headers::jsonb -> 'traceparent',
+                                'tracestate', headers::jsonb -> 'tracestate');
+    IF outbox.adoption_complaint(trace::text) IS NOT NULL THEN
+        headers := headers::jsonb - '{traceparent, tracestate}'::text[];
+    END IF;
+    PERFORM outbox.adoption_check(headers::jsonb, subject, content_type, occurred_at::timestamptz, not_before,
+                                  payload_size);
+EXCEPTION WHEN data_exception OR program_limit_exceeded THEN
+    GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
+    RAISE USING ERRCODE = SQLSTATE, MESSAGE = format('adopted event of "%s" has invalid metadata', aggregate_type),
+        DETAIL = rtrim(format('It was refused: %s. %s', SQLERRM, detail)),
+        HINT = 'Correct the application, or adopt the table with an expression that omits this value. '
+               'See docs/migrating.md, "New rows".';
+END $$;
+COMMENT ON FUNCTION outbox.adoption_valid_metadata IS
+'part of outbox.adopt(): returns the metadata in the form that enqueue() takes, or refuses it';
+COMMENT ON FUNCTION outbox.adoption_enqueue IS
+'part of outbox.adopt(): enqueues a row with one of the three payloads, and with metadata that is given as text';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'public', 'EXECUTE', unnest('{adoption_check, adoption_complaint, adoption_valid_headers,
-                                     adoption_valid_metadata, adoption_enqueue}'::name[]), '1.4.0';
+SELECT 'public', 'EXECUTE', unnest('{adoption_check, adoption_complaint, adoption_valid_metadata,
+                                     adoption_enqueue}'::name[]), '1.4.0';
 
 -- ---- sql/install/enqueue/adopt_trigger.sql
 
@@ -482,6 +548,82 @@ SELECT 'public', 'EXECUTE', unnest('{adoption_named_columns, adoption_body}'::na
 
 -- ---- sql/install/enqueue/adopt.sql
 
+CREATE OR REPLACE FUNCTION outbox.adoption_call(
+    "table" regclass, aggregate_type text, aggregate_id text, event_type text, payload text, event_id text, occurred_at text, not_before text,
+    headers text, content_type text, subject text)
+RETURNS text LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    type regtype;
+    call text;
+    suffix text;
+    part record;
+    conversion text;
+    -- Without metadata that must be parsed, a row needs no adoption_enqueue(), which costs as much as its event.
+    is_direct boolean := num_nonnulls(headers, content_type, subject) = 0;
+    moment text := 'NULL::timestamptz';
+BEGIN
+    EXECUTE format('SELECT pg_typeof(%s) FROM (SELECT (NULL::%s).*) r', payload, "table") INTO type;
+    -- The casts keep the call valid after a migration has changed the type of a column.
+    call := CASE
+        WHEN type = 'jsonb'::regtype THEN format('coalesce((%s)::jsonb, ''null'')', payload)
+        WHEN type = ANY ('{json, text, varchar}'::regtype[]) THEN format('coalesce((%s)::text, ''null'')', payload)
+        WHEN type = 'bytea'::regtype THEN format('coalesce(%s, '''')', payload)
+    END;
+    IF call IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('payload is of type %s', type),
+            HINT = 'It must be jsonb, json, text or bytea: add a cast to the expression.';
+    END IF;
+    suffix := CASE type WHEN 'jsonb'::regtype THEN '' WHEN 'bytea'::regtype THEN '_bytes' ELSE '_text' END;
+    -- A missing privilege must fail this call, and not the application's first INSERT.
+    CASE type
+        WHEN 'jsonb'::regtype THEN PERFORM outbox.enqueue('', '', '', NULL::jsonb) LIMIT 0;
+        WHEN 'bytea'::regtype THEN PERFORM outbox.enqueue_bytes('', '', '', NULL::bytea) LIMIT 0;
+        ELSE PERFORM outbox.enqueue_text('', '', '', NULL::text) LIMIT 0;
+    END CASE;
+    FOR part IN
+        SELECT * FROM (VALUES ('aggregate_type', aggregate_type, 'text'), ('aggregate_id', aggregate_id, 'text'), ('event_type', event_type, 'text'),
+            ('event_id', event_id, 'uuid'), ('occurred_at', occurred_at, 'timestamptz'), ('not_before', not_before, 'timestamptz'),
+            ('headers', headers, 'jsonb'), ('content_type', content_type, 'text'), ('subject', subject, 'text')) p(name, expression, wanted)
+        WHERE expression IS NOT NULL
+    LOOP
+        EXECUTE format('SELECT pg_typeof(%s) FROM (SELECT (NULL::%s).*) r', part.expression, "table") INTO type;
+        IF part.name = 'event_id' AND type <> 'uuid'::regtype AND upper(part.expression) <> 'NULL' THEN
+            RAISE WARNING datatype_mismatch USING
+                MESSAGE = format('event_id is not used, because %s is of type %s', part.expression, type),
+                DETAIL = 'Each event gets a new id.',
+                HINT = CASE WHEN (SELECT t.typcategory = 'S' OR t.typbasetype = 'uuid'::regtype
+                                  FROM pg_type t WHERE t.oid = type)
+                    THEN format('If all values are UUIDs, adopt the table with event_id => %L.',
+                                format('(%s)::uuid', part.expression))
+                    ELSE 'Pass a column of type uuid as event_id, or ''NULL'' if there is none.' END;
+            CONTINUE;
+        END IF;
+        conversion := CASE
+            WHEN part.wanted = 'text' THEN '(%s)::text'
+            WHEN (SELECT t.typcategory = 'S' OR 'json'::regtype IN (t.oid, t.typbasetype)
+                  FROM pg_type t WHERE t.oid = type) THEN 'nullif((%s)::text, '''')'
+            -- Under the fixed settings, a time without a zone is UTC.
+            ELSE '(%s)::' || part.wanted END;
+        IF is_direct AND part.name = 'occurred_at' THEN
+            is_direct := type IN ('timestamp'::regtype, 'timestamptz'::regtype);
+            moment := format(conversion, part.expression);
+            CONTINUE WHEN is_direct;
+        END IF;
+        -- adoption_enqueue() parses the optional values itself, so that a malformed one gets its hint.
+        call := call || format(', %s => ' || conversion || '%s', part.name, part.expression,
+                               CASE WHEN part.name IN ('headers', 'occurred_at') THEN '::text'
+                                    WHEN part.name = 'not_before' THEN '::timestamptz' END);
+    END LOOP;
+    IF NOT is_direct THEN
+        RETURN format('outbox.adoption_enqueue(payload%s => %s)', suffix, call);
+    END IF;
+    RETURN format(
+        'outbox.enqueue%1$s(payload => %2$s, occurred_at => CASE WHEN %3$s <@ %4$L::tstzrange THEN %3$s END, '
+        'headers => CASE WHEN NOT %3$s <@ %4$L::tstzrange THEN '
+        '(outbox.adoption_valid_metadata((%5$s)::text, NULL, NULL, NULL, %3$s::text, NULL, NULL)).headers::jsonb END, '
+        'on_conflict => ''return'')', suffix, call, moment, '[0001-01-01 +00,10000-01-01 +00)', aggregate_type);
+END $$;
 CREATE OR REPLACE FUNCTION outbox.adopt(
     "table" regclass, preset text DEFAULT NULL,
     aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL, payload text DEFAULT NULL,
@@ -676,6 +818,48 @@ COMMENT ON COLUMN outbox.adoptions.backlog IS 'the number of existing rows that 
 COMMENT ON COLUMN outbox.adoptions.adopted_by IS 'the role with whose rights rows are forwarded';
 COMMENT ON COLUMN outbox.adoptions.function IS 'the trigger''s function';
 COMMENT ON COLUMN outbox.adoptions.enabled IS 'whether the trigger is enabled';
+CREATE OR REPLACE FUNCTION outbox.lint_adoptions(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT a."table"::text, 'was adopted by version 1.0.0', 'Its events depend on settings of the writer, such as extra_float_digits and bytea_output.',
+           format('ALTER FUNCTION %s %s;', a.function, translate(outbox.fixed_settings(), E'\n', ' ')), 'warning'
+    FROM outbox.adoptions a JOIN pg_proc p ON p.oid = a.function
+    WHERE ('bytea_output=hex' = ANY (p.proconfig)) IS NOT TRUE
+    UNION ALL
+    SELECT a."table"::text, 'shares the function of an adoption that marks the rows of one table only',
+           'Rows of the other table are forwarded but not marked.',
+           'Call outbox.unadopt() for both tables, and then outbox.adopt() for each.', 'warning'
+    FROM outbox.adoptions a JOIN pg_proc p ON p.oid = a.function
+    WHERE p.prosrc ~ 'IF FOUND THEN' AND p.prosrc !~ 'TG_RELID'
+      AND EXISTS (SELECT FROM outbox.adoptions o WHERE o.function = a.function AND o."table" <> a."table")
+      AND NOT EXISTS (SELECT FROM pg_inherits i WHERE a."table"::oid IN (i.inhrelid, i.inhparent))
+    UNION ALL
+    -- The arguments of adopt() are not recorded, so only the user can repeat the call.
+    SELECT a."table"::text, 'was adopted before version 1.4.0', string_agg(f.reason, ' ' ORDER BY f.reason),
+           format('As role %s, in one transaction, run SELECT outbox.unadopt(%L); and repeat your call of '
+                  'outbox.adopt() with backlog => %L.', a.adopted_by, a."table",
+                  -- Only Spring Modulith can have missed rows, and only a mark tells them from forwarded ones.
+                  coalesce(CASE WHEN bool_or(a.preset = 'spring-modulith' AND p.prosrc ~ 'IF FOUND')
+                                THEN outbox.adoption_column(a."table", 'completiondate') || ' IS NULL' END, 'false')),
+           CASE WHEN bool_or(f.is_likely) THEN 'warning' ELSE 'info' END
+    FROM outbox.adoptions a JOIN pg_proc p ON p.oid = a.function, LATERAL (VALUES
+        (a.preset = 'spring-modulith', true, 'The preset forwards no rows of Spring Modulith 2.1, and sets no status.'),
+        (a.preset = 'wolverine', true, 'Rows are forwarded after their deliver_by.'),
+        (a.preset = 'pg-transactional-outbox' AND p.prosrc !~ ', not_before => ', true,
+         'Rows are published before their locked_until.'),
+        (a.preset = 'masstransit', true,
+         'OutboxState grows unless you schedule the clean-up in docs/reference/frameworks.md.'),
+        (p.prosrc ~ ', headers => ', true, 'An invalid traceparent fails the INSERT.'),
+        (p.prosrc ~ ', occurred_at => ', false, 'An infinite occurred_at fails the INSERT.')
+    ) f (applies, is_likely, reason)
+    WHERE f.applies AND p.prosrc !~ 'outbox[.]adoption_(enqueue|valid_metadata)'
+    GROUP BY a."table", a.adopted_by
+    UNION ALL
+    SELECT a."table"::text, 'was adopted before version 1.6.0',
+           'If a migration changes the type of one of its columns, INSERTs can fail without a finding.',
+           'Repeat the adoption. See docs/migrating.md, "Change an adoption".', 'info'
+    FROM outbox.adoptions a JOIN pg_proc p ON p.oid = a.function
+    WHERE p.prosrc !~ '::regclass IS NOT NULL'
+$$;
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{adopt, unadopt, adoption_call}'::name[]);
 INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'adoptions'), ('monitor', 'SELECT', 'adoptions');
 
@@ -4497,6 +4681,7 @@ INSERT INTO outbox.privileges SELECT 'tenant', 'SELECT', unnest('{own_events, lo
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{known_progress, library_fits}'::name[]), '1.2.0';
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'adoption_valid_headers', NULL, '1.4.0');
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'lastval_notice', NULL, '1.5.0');
 DO $$
 DECLARE
@@ -4505,6 +4690,8 @@ DECLARE
 BEGIN
     -- The update runs this again.
     FOREACH head IN ARRAY ARRAY[
+        'adoption_valid_headers(headers text, not_before timestamptz, payload_size integer, OUT kept jsonb,
+                                OUT complaints jsonb)',
         'bridge_answer(answer jsonb, OUT above bigint, OUT reserved bigint, OUT rereads boolean, OUT has_more boolean,
                        OUT trims boolean) RETURNS record',
         'bridge_finished(offer jsonb) RETURNS jsonb',
@@ -4744,6 +4931,24 @@ BEGIN
             WHEN undefined_object OR wrong_object_type THEN
                 NULL;
         END;
+    END LOOP;
+END $$;
+
+-- ---- sql/update/2.0.0/adoptions.sql
+
+-- Invalid metadata now fails an adopted table's INSERT. Only an adoption that forwards metadata is affected.
+DO $$
+DECLARE
+    adopted pg_catalog.regclass;
+BEGIN
+    FOR adopted IN
+        SELECT a."table" FROM outbox.adoptions a JOIN pg_catalog.pg_proc p ON p.oid = a.function
+        WHERE p.prosrc ~ 'outbox[.]adoption_(enqueue|valid_metadata)' AND p.prosrc !~ 'WHEN NULL::timestamptz <@'
+        ORDER BY 1
+    LOOP
+        RAISE WARNING 'an INSERT into adopted table % now fails if its metadata is invalid', adopted USING
+            DETAIL = 'Its event was sent without that header, subject, content type or time.',
+            HINT = 'If its events have had the header outbox-drift, see docs/migrating.md, "New rows".';
     END LOOP;
 END $$;
 

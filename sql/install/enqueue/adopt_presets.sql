@@ -191,19 +191,21 @@ BEGIN
     IF NOT has_aggregates THEN
         RETURN;
     END IF;
-    RAISE NOTICE 'writers of table % now lock aggregates, and can deadlock', "table" USING
-        DETAIL = 'EF Core sorts the tables of a save by name, so it may lock an aggregate before its row.',
-        HINT = 'Save the rows, and then the messages, in one transaction. See docs/migrating.md, "EF Core".';
     IF EXISTS (SELECT FROM pg_constraint k
                JOIN pg_attribute a ON a.attrelid = k.conrelid AND a.attnum = k.conkey[1]
                WHERE k.conrelid = "table" AND k.contype = 'p' AND a.atttypid = 'uuid'::regtype) THEN
-        RAISE WARNING 'the events of one save to table % can be out of order', "table" USING
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = format('the events of one save to table %s would be out of order', "table"),
             DETAIL = 'EF Core sorts its INSERTs by the primary key, which is a uuid.',
-            HINT = 'Give the table a numeric key, and keep the uuid as "MessageId". See docs/migrating.md, "EF Core".';
+            HINT = 'Give the table a numeric key, as docs/migrating.md shows under "EF Core". '
+                   'If the events need no order, leave out aggregate_id.';
     END IF;
+    RAISE NOTICE 'writers of table % now lock aggregates, and can deadlock', "table" USING
+        DETAIL = 'EF Core sorts the tables of a save by name, so it may lock an aggregate before its row.',
+        HINT = 'Save the rows, and then the messages, in one transaction. See docs/migrating.md, "EF Core".';
 END $$;
 COMMENT ON FUNCTION outbox.adoption_advise_ef_core IS
-'part of outbox.adopt(): tells the caller of an unused MessageId, and what EF Core does to rows of one aggregate';
+'part of outbox.adopt(): refuses a key that shuffles events, and tells the caller of an unused MessageId and of deadlocks';
 
 -- They run as their caller.
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE', unnest('{adoption_column, adoption_preset}'::name[]);

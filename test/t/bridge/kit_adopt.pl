@@ -33,7 +33,8 @@ sub same_in_both
 
 same_in_both(q{
 	SELECT proname, md5(pg_get_functiondef(oid)) FROM pg_proc
-	WHERE proname ~ '^(un)?adopt' AND proname <> 'adoption_check' ORDER BY 1}, 'the functions are the same');
+	WHERE proname ~ '^(un)?adopt' AND proname NOT IN ('adoption_check', 'adoption_valid_headers') ORDER BY 1},
+	'the functions are the same');
 
 my $helpers = slurp_file(checkout() . '/test/sql/regress/begin.psql') =~ s/^CREATE EXTENSION.*//mr;
 same_in_both($helpers . slurp_file(checkout() . '/sql/adopt.sql') =~ s/^\\.*//mgr, 'each preset and each refusal');
@@ -59,18 +60,22 @@ same_in_both(qq{$helpers
 	SET ROLE heir;
 	SELECT pg_temp.attempt(\$\$$adopt\$\$)}, "a view is refused, and so is another role's table");
 
-my $metadata = same_in_both(qq{\\set VERBOSITY terse
+my $metadata = same_in_both(qq{$helpers
 	BEGIN; SET LOCAL ROLE app; $adopt; SET LOCAL ROLE writer;
 	INSERT INTO messages VALUES
-		('m', '{"k": 1, "Nats-Msg-Id": "1", "traceparent": "1"}', 'a.b', 'a/b', NULL),
-		('m', 'broken', 'a b', ' a', 'infinity'),
+		('m', '{"k": 1, "traceparent": "1"}', 'a.b', 'a/b', 'infinity'),
 		('m', '[]', '', '', NULL);
-	INSERT INTO messages (aggregateid, metadata, payload)
-	VALUES ('m', json_build_object('big', repeat('x', 65000)), repeat('x', 990000));
+	SELECT split_part(pg_temp.attempt('INSERT INTO messages (aggregateid, ' || rest), chr(10), 1)
+	FROM unnest(ARRAY[
+		\$\$metadata) VALUES ('m', '{"Nats-Msg-Id": "1"}')\$\$,
+		\$\$metadata) VALUES ('m', 'broken')\$\$,
+		\$\$topic) VALUES ('m', 'a b')\$\$,
+		\$\$format) VALUES ('m', ' a')\$\$,
+		\$\$metadata, payload) VALUES ('m', json_build_object('big', repeat('x', 65000)), repeat('x', 990000))\$\$]) rest;
 	RESET ROLE;
 	SELECT headers, subject, content_type FROM outbox.history('a', 'm') ORDER BY position;
-	ROLLBACK}, 'metadata that cannot be sent is left out');
-is(scalar(() = $metadata =~ /WARNING/g), 7, '... with a warning for each value');
+	ROLLBACK}, 'metadata is sent, or its row fails');
+is(scalar(() = $metadata =~ /has invalid metadata/g), 5, '... for each invalid value');
 
 # --- a writer holds an aggregate of the backlog, and then wants the table
 

@@ -38,7 +38,8 @@ sub waiting { return "SELECT count(*) FROM pg_locks WHERE relation = '$_[0]'::re
 sql(<<'SQL');
 CREATE TABLE aggregate (id integer PRIMARY KEY, n integer NOT NULL) WITH (fillfactor = 50);
 INSERT INTO aggregate SELECT i, 0 FROM generate_series(1, 10) i;
-CREATE TABLE "OutboxMessages" ("Id" uuid PRIMARY KEY, "Type" text NOT NULL, "Content" text NOT NULL, "OccurredOnUtc" timestamptz NOT NULL, "ProcessedOnUtc" timestamptz, "Error" text);
+CREATE TABLE "OutboxMessages" ("Id" uuid UNIQUE, "Type" text NOT NULL, "Content" text NOT NULL, "OccurredOnUtc" timestamptz NOT NULL, "ProcessedOnUtc" timestamptz, "Error" text,
+	"Number" bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY);
 CREATE TABLE published_by_the_old_relay (nr bigint GENERATED ALWAYS AS IDENTITY, id uuid, content text);
 -- a change of an aggregate and its event, numbered within the aggregate
 CREATE FUNCTION change(aggregate integer) RETURNS void LANGUAGE sql AS $$

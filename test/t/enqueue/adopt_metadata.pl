@@ -1,4 +1,4 @@
-# Optional metadata never fails an INSERT into an adopted table, and adopt() warns of an argument that it cannot use.
+# An adopted row's event has its metadata, or the INSERT fails. adopt() warns of an argument that it cannot use.
 
 use strict;
 use warnings;
@@ -45,10 +45,8 @@ my %bad = (
 	'a key in two cases' => '"tenant": "b"',
 	'a key of NATS' => '"Nats-Msg-Id": "1"',
 	'an attribute of ours' => '"ce-id": "1"',
-	'a wrong traceparent' => '"traceparent": "1"',
 	'a schedule without a time' => '"Nats-Schedule": "@not_before"',
 	'a value that leaves no room for the payload' => '"big": "' . 'x' x 3500 . '"');
-my $headers = q{headers - 'outbox-drift', headers ? 'outbox-drift'};
 
 foreach my $types ([qw(json json)], [qw(jsonb jsonb)], [qw(bytea text)])
 {
@@ -56,10 +54,12 @@ foreach my $types ([qw(json json)], [qw(jsonb jsonb)], [qw(bytea text)])
 
 	new_table("body $body DEFAULT '" . '1' x 1000 . "', metadata $type");
 	is(adopt(q{headers => 'metadata'}), '', "$type: adopted without a warning");
-	is(outcome('metadata', qq{'{"Tenant": "a", $bad{$_}}'}, $headers), 'WARNING {"Tenant": "a"}|t', "$type: $_")
+	is(outcome('metadata', qq{'{"Tenant": "a", $bad{$_}}'}, 'headers'), 'ERROR', "$type: $_ fails")
 	  foreach sort keys %bad;
+	is(outcome('metadata', q{'{"Tenant": "a", "traceparent": "1", "tracestate": "a=b"}'}, 'headers'),
+		'{"Tenant": "a"}', "$type: an invalid trace is no trace");
 }
-is(outcome('metadata', "'$_'", $headers), 'WARNING {}|t', "headers $_ are left out")
+is(outcome('metadata', "'$_'", 'headers'), 'ERROR', "headers $_ fail")
   foreach '[1]', '"x"', '{broken', '{"a": "\u0000"}';
 is(outcome('metadata', $_, 'headers IS NULL'), 't', "$_ means no headers") foreach qw(NULL '' 'null' '[]' '{}');
 is( outcome('metadata', q{'{"a": 1, "b": true, "c": [2], "d": null}'}, 'headers'),
@@ -68,20 +68,21 @@ is( outcome(
 		'metadata',
 		q{(SELECT json_object_agg(i, 'v') FROM generate_series(1, 101) i)},
 		'(SELECT count(*) FROM jsonb_each(headers))'),
-	'WARNING 100',
-	'headers beyond the limit are left out');
+	'ERROR',
+	'headers beyond the limit fail');
 is(outcome('body', q{repeat('x', 5000)::bytea}, '1'), 'ERROR', 'a payload that is too large still fails');
 
 new_table('body text, topic text, format text, made timestamp, due text');
 adopt(q{subject => 'topic', content_type => 'format', occurred_at => 'made', not_before => 'due'});
-my $options = q{subject, content_type, occurred_at < '2021-01-01', headers ->> 'outbox-drift'};
+my $options = q{subject, content_type, occurred_at < '2021-01-01', headers};
 foreach my $case (
 	[ q{'a.b', 'a/b', '2020-01-01'}, 'a.b|a/b|t|' ],
-	[ q{'a b', 'a/b', '2020-01-01'}, 'WARNING |a/b|t|"subject" is not valid' ],
-	[ q{'a.b', E'a\nb', '2020-01-01'}, 'WARNING a.b||t|"content_type" is not valid' ],
-	[ q{'a.b', 'a/b', '-infinity'}, 'WARNING a.b|a/b|f|"occurred_at" is not valid' ])
+	[ q{'a b', 'a/b', '2020-01-01'}, 'ERROR' ],
+	[ q{'a.b', E'a\nb', '2020-01-01'}, 'ERROR' ],
+	[ q{'a.b', 'a/b', '10000-01-01'}, 'ERROR' ],
+	[ q{'a.b', 'a/b', '-infinity'}, 'a.b|a/b|f|' ])
 {
-	is(outcome('topic, format, made', $case->[0], $options), $case->[1], "what is valid of $case->[0] is kept");
+	is(outcome('topic, format, made', $case->[0], $options), $case->[1], "$case->[0] gives $case->[1]");
 }
 is(outcome('due', q{'soon'}, '1'), 'ERROR', 'a row with an unreadable not_before is not sent early');
 
@@ -93,8 +94,10 @@ is(outcome('uuid', 'gen_random_uuid()', 'event_id::text = (SELECT uuid FROM mess
 
 new_table('body text, metadata json');
 sql(qq{INSERT INTO messages (metadata) VALUES ('{"Tenant": "a", $bad{'a reserved key'}}')});
-like(adopt(q{headers => 'metadata', backlog => 'true'}), qr/WARNING:.*content-type/, 'a row of the backlog warns');
-is(sql("SELECT $headers FROM outbox.events"), '{"Tenant": "a"}|t', '... and is forwarded');
+like(adopt(q{headers => 'metadata', backlog => 'true'}), qr/ERROR:.*content-type.*HINT:.*expression/s,
+	'a row of the backlog fails the call');
+is(adopt(q{headers => $$metadata::jsonb - 'content-type'$$, backlog => 'true'}), '', '... until the value is omitted');
+is(sql('SELECT headers FROM outbox.events'), '{"Tenant": "a"}', '... and is then forwarded');
 
 sql(q{SELECT outbox.grant_monitor('writer')});
 foreach my $case ([qw(jsonb payload)], [qw(text payload_text)], [qw(bytea payload_bytes)])
@@ -123,8 +126,9 @@ sql(q{ALTER DATABASE postgres SET track_functions = 'all'});
 my $is_checked = q{coalesce(pg_stat_get_xact_function_calls('outbox.adoption_check'::regproc), 0) > 0};
 is(outcome('made', $_, "DISTINCT $is_checked"), 'f', "occurred_at $_ is spared the check of metadata")
   foreach qw(NULL now() '0001-01-01');
-is(outcome('made', $_, "DISTINCT $is_checked"), 'WARNING t', "occurred_at $_ is left out")
-  foreach q{'infinity'}, q{'10000-01-01'}, q{'0001-12-31 23:59 BC'};
+is(outcome('made', $_, 'bool_and(occurred_at > now() - interval \'1 day\')'), 't', "occurred_at $_ means no time")
+  foreach q{'infinity'}, q{'-infinity'};
+is(outcome('made', $_, '1'), 'ERROR', "occurred_at $_ fails") foreach q{'10000-01-01'}, q{'0001-12-31 23:59 BC'};
 
 new_table('body jsonb, "Headers" text, occurred_at timestamptz');
 is(adopt(q{backlog => 'false'}), '', 'a table is adopted without its metadata');

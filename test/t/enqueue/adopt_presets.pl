@@ -85,7 +85,7 @@ my @repairs = map { ($remedies{$_} =~ /(SELECT .*?);/, adopt($_, $remedies{$_} =
   sort keys %remedies;
 is(forwarded(join('; ', 'BEGIN', @repairs, 'COMMIT')), 'missed', 'its remedies forward only the missed row');
 is(sql($findings), '', '... and end the findings');
-is(forwarded(q{INSERT INTO with_headers VALUES ('a', '{"k k": "v"}')}), 'a', '... and a header fails no INSERT');
+is(forwarded(q{INSERT INTO with_headers VALUES ('a', '{"traceparent": "1"}')}), 'a', '... and a trace fails no INSERT');
 sql('SELECT outbox.unadopt("table") FROM outbox.adoptions; TRUNCATE spring, polled');
 
 # --- Spring Modulith
@@ -166,11 +166,14 @@ $adopt{$_} = q{'ef-core'} foreach qw(numbered repeated hi_lo guid);
 
 my $ordered = q{aggregate_id => '"Type"'};
 is(error_of('BEGIN; ' . adopt('guid')), '', 'a table without aggregates needs no advice');
-like(error_of('BEGIN; ' . adopt('guid', $ordered)), qr/WARNING:.*order/, 'with aggregates, a uuid key warns');
+like(error_of('BEGIN; ' . adopt('guid', $ordered)), qr/ERROR:.*order.*HINT:.*numeric key/s,
+	'with aggregates, a uuid key is refused');
 my $advice = error_of('BEGIN; ' . adopt('numbered', $ordered));
-unlike($advice, qr/WARNING/, '... and a numeric key does not');
+unlike($advice, qr/ERROR|WARNING/, '... and a numeric key is not');
 like($advice, qr/NOTICE:.*deadlock/, '... but there is a notice of deadlocks');
-is(linted('order', map { adopt($_, $ordered) } qw(guid numbered)), 'guid', 'lint() names the uuid key too');
+my $new_key = 'ALTER TABLE guid DROP CONSTRAINT guid_pkey, ADD PRIMARY KEY';
+my @with_later_key = (qq{$new_key ("OccurredOnUtc")}, adopt('guid', $ordered), qq{$new_key ("Id")});
+is(linted('order', @with_later_key, adopt('numbered', $ordered)), 'guid', 'lint() names a uuid key that came later');
 is(linted('order', adopt('guid')), '', '... unless the table has no aggregates');
 like(
 	error_of('BEGIN; ' . adopt('numbered', q{event_id => '"Id"'})),

@@ -40,6 +40,16 @@ sub hint_for
 	return ($messages =~ /^HINT: .*?(SELECT [^;]*'public\.$table'[^;]*);/m)[0] // 'no hint';
 }
 
+sub check_adoptions
+{
+	my ($db, $said) = @_;
+
+	is(tables_with($said, 'metadata is invalid'), 'topics', "$db: the update names each adoption that has metadata");
+	like(messages($db, 'owner', q{INSERT INTO topics VALUES (gen_random_uuid(), 'a', '1', 'a b')}),
+		qr/ERROR: .*invalid metadata/, '... and a row with an invalid subject now fails');
+	return;
+}
+
 add_source($node, kit => 0);
 source_sql($node, 'owner', release_kit('1.8.0'));
 foreach my $db (qw(postgres shop))
@@ -51,7 +61,8 @@ foreach my $db (qw(postgres shop))
 	  foreach qw(plain busy drifted foreign_owned);
 	source_sql($node, 'owner', q{
 		CREATE TABLE messages (id uuid, aggregatetype text, aggregateid text, type text, payload jsonb);
-		SELECT outbox.adopt('messages', 'debezium');
+		CREATE TABLE topics (LIKE messages);
+		SELECT outbox.adopt('messages', 'debezium'), outbox.adopt('topics', 'debezium', subject => 'type');
 		ALTER TABLE drifted DROP id, ADD number serial PRIMARY KEY;
 		INSERT INTO drifted (v) VALUES (1)}, $db);
 }
@@ -85,6 +96,7 @@ like(messages('postgres', 'owner', 'ALTER TABLE busy DROP id; INSERT INTO busy V
 	qr/ERROR: .* is not what outbox.capture\(\) was told/, 'a write without its key now fails');
 like(messages('postgres', 'owner', "DROP TABLE $_"), qr/ERROR: .*cannot drop/, "$_ cannot be dropped")
   foreach qw(busy messages);
+check_adoptions('postgres', $said);
 
 # --- the kit
 
@@ -94,7 +106,8 @@ like(messages('shop', 'owner', $kit), qr/ERROR: .*DETAIL: .*public.drifted.*HINT
 	"the kit's update is refused while it would make writes fail");
 source_sql($node, 'owner', q{SELECT outbox.capture('drifted')});
 $said = messages('shop', 'owner', $kit);
-is(tables_with($said, 'now fails'), 'busy drifted foreign_owned plain', 'after the remedy, it names each capture');
+check_adoptions('shop', $said);
+is(tables_with($said, 'now fails a write'), 'busy drifted foreign_owned plain', 'after the remedy, it names each capture');
 like($node->safe_psql('shop', 'SELECT detail FROM outbox.health()'), qr/public.drifted: changes were missed/,
 	'health() remembers the earlier gap');
 source_sql($node, 'owner', q{CALL outbox.backfill('drifted')});
