@@ -9,7 +9,7 @@ import time
 from collections.abc import Coroutine
 from concurrent import futures
 from contextlib import suppress
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
@@ -59,7 +59,23 @@ def finish(steps: Coroutine[Any, Any, Any]) -> Any:
     raise RuntimeError("a blocking client has suspended")
 
 
+is_marked = ContextVar("is_marked", default=False)
+of_thread = threading.local()
+
+
+def mark_context() -> None:
+    if is_marked.get():
+        raise RuntimeError("the context is marked")
+    is_marked.set(True)
+
+
 class Threads:
+    def mark(self) -> None:
+        mark_context()
+        if vars(of_thread):
+            raise RuntimeError("the thread is marked")
+        of_thread.is_marked = True
+
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251
 
@@ -85,6 +101,7 @@ class Threads:
 
 class Tasks:
     sleep = staticmethod(asyncio.sleep)
+    mark = staticmethod(mark_context)
 
     def __init__(self) -> None:
         self.cancellation = asyncio.Event()
@@ -144,6 +161,8 @@ class Run:
                 with multiprocessing.get_context("fork").Pool(1) as pool:
                     pool.apply_async(time.sleep, [3600])
                     await self.branches.sleep(0.2)
+            case "mark":
+                self.branches.mark()
             case "note":
                 self.note(step.text)
             case "exit":

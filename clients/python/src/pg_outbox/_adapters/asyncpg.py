@@ -31,9 +31,12 @@ class Asyncpg(Driver):
             fetch = partial(inspect.unwrap(asyncpg.Connection.fetch), self.connection)
         return list(await fetch(statement.with_placeholders("${}"), *statement.values))
 
-    async def use_autocommit(self) -> None:
+    async def commit(self) -> None:
         if self.is_in_transaction():
             await self.execute("COMMIT")
+
+    async def use_autocommit(self) -> None:
+        await self.commit()
 
     async def watch(self, channels: Set[str], seconds: float, on_notification: Callable[[str], None]) -> None:
         for channel in channels - self._watched:

@@ -25,6 +25,9 @@ class _Base(Driver):
     def is_in_transaction(self) -> bool:
         return self.connection.pgconn.transaction_status not in _OUTSIDE
 
+    def is_busy(self) -> bool:
+        return bool(self.connection.lock.locked())
+
     def pid(self) -> int:
         return int(self.connection.info.backend_pid)
 
@@ -46,10 +49,8 @@ class Psycopg(_Base):
         return cls(Connection.connect(url))
 
     async def execute(self, sql: str) -> None:
-        if not self.connection.autocommit:
-            # Only a cursor sends the BEGIN that may be due.
-            self._cursor.execute(sql, prepare=False)
-            return
+        if not (self.connection.autocommit or self.is_in_transaction()):
+            sql = f"{self.begin_command()}; {sql}"
         # A cursor would hand the interpreter's lock to other threads several times for each statement.
         encoding = self.connection.info.encoding
         with self.connection.lock:
@@ -60,8 +61,15 @@ class Psycopg(_Base):
     async def fetch(self, statement: Statement) -> Rows:
         return self._cursor.execute(statement.with_placeholders("%s"), statement.values, prepare=False).fetchall()
 
-    async def use_autocommit(self) -> None:
+    async def commit(self) -> None:
         self.connection.commit()
+
+    async def roll_back(self) -> None:
+        """psycopg then forgets its prepared statements, which a migration may have outdated."""
+        self.connection.rollback()
+
+    async def use_autocommit(self) -> None:
+        await self.commit()
         self.connection.autocommit = True
 
     async def watch(self, channels: Set[str], seconds: float, on_notification: Callable[[str], None]) -> None:
@@ -93,8 +101,14 @@ class AsyncPsycopg(_Base):
         await self._cursor.execute(statement.with_placeholders("%s"), statement.values, prepare=False)
         return await self._cursor.fetchall()
 
-    async def use_autocommit(self) -> None:
+    async def commit(self) -> None:
         await self.connection.commit()
+
+    async def roll_back(self) -> None:
+        await self.connection.rollback()
+
+    async def use_autocommit(self) -> None:
+        await self.commit()
         await self.connection.set_autocommit(True)
 
     async def watch(self, channels: Set[str], seconds: float, on_notification: Callable[[str], None]) -> None:

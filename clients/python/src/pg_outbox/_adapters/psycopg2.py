@@ -28,8 +28,11 @@ class Psycopg2(Driver):
             cursor.execute(statement.with_placeholders("%s"), statement.values)
             return list(cursor)
 
-    async def use_autocommit(self) -> None:
+    async def commit(self) -> None:
         self.connection.commit()
+
+    async def use_autocommit(self) -> None:
+        await self.commit()
         self.connection.autocommit = True
 
     async def watch(self, channels: Set[str], seconds: float, on_notification: Callable[[str], None]) -> None:

@@ -110,6 +110,27 @@ def _call(function: str, arguments: Mapping[str, object]) -> Statement:
 # Without this, the COMMIT after begin_attempt() fails. It fails itself in a failed transaction, and in any later one.
 UNSEAL = "CLOSE outbox_seal"
 
+# A session's advisory locks outlast a rollback. The chain keeps a pooler from giving the session away before their end.
+ROLL_BACK_AND_UNLOCK = "ROLLBACK AND CHAIN; SELECT pg_catalog.pg_advisory_unlock_all()"
+
+# What the application has set on connecting, in the order in which it can be set again.
+# The server does not list custom settings, such as app.tenant.
+SESSION_SETTINGS = Statement("""
+    SELECT name, current_setting(name)
+    FROM (SELECT 'session_authorization', 1
+          UNION ALL SELECT name, 2 FROM pg_settings WHERE source = 'session' AND NOT starts_with(name, 'transaction_')
+          UNION ALL SELECT 'role', 3) AS setting (name, place)
+    ORDER BY place""")
+
+
+def reset_session(settings: Sequence[Sequence[str]]) -> str:
+    """Does what DISCARD ALL does, but keeps these settings, and the prepared statements that a driver relies on."""
+    calls = ", ".join(f"pg_catalog.set_config({_literal(name)}, {_literal(value)}, false)" for name, value in settings)
+    return f"RESET ALL; CLOSE ALL; UNLISTEN *; DISCARD TEMP; SELECT {calls}, pg_catalog.pg_advisory_unlock_all()"
+
+
+BACKEND_PID = Statement("SELECT pg_backend_pid()")
+
 ALLOW_TESTING = Statement("SET LOCAL outbox.queue_testing = on")
 
 MAY_READ_EVENTS = Statement("SELECT has_table_privilege('outbox.events', 'SELECT')")

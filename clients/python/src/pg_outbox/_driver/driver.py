@@ -34,6 +34,10 @@ class Driver(ABC):
     async def fetch(self, statement: Statement) -> Rows: ...
 
     @abstractmethod
+    async def commit(self) -> None:
+        """Commits with the driver's own call, if there is a transaction."""
+
+    @abstractmethod
     async def use_autocommit(self) -> None:
         """Commits what the application has sent on connecting. From then on, the driver sends no BEGIN by itself."""
 
@@ -58,6 +62,13 @@ class Driver(ABC):
 
     def check_version(self) -> None:  # noqa: B027
         """Raises if the installed driver is too old for a worker."""
+
+    async def roll_back(self) -> None:
+        await self.execute("ROLLBACK")
+
+    def is_busy(self) -> bool:
+        """Returns whether another statement would have to wait, for example for the end of a stream of rows."""
+        return False
 
     def begin_command(self) -> str:
         return "BEGIN"

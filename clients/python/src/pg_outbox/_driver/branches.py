@@ -1,0 +1,31 @@
+"""Notices the threads and tasks that a handler has left running with its connection."""
+
+import asyncio
+import threading
+from typing import Any
+
+_Runner = threading.Thread | asyncio.Task[Any]
+
+
+class Branches:
+    """A branch that has passed the seal can send its statement much later, so its connection must not be reused."""
+
+    def __init__(self, *, is_async: bool) -> None:
+        self._is_async = is_async
+        self._callers: set[_Runner] = set()
+
+    def note_caller(self) -> None:
+        self._callers.add(self._current())
+
+    def have_ended(self) -> bool:
+        """Call it in the attempt's own thread or task, when the seal lets nothing pass any more."""
+        others = self._callers - {self._current()}
+        return all(not each.is_alive() if isinstance(each, threading.Thread) else each.done() for each in others)
+
+    def _current(self) -> _Runner:
+        if self._is_async:
+            try:
+                return asyncio.current_task() or threading.current_thread()
+            except RuntimeError:
+                pass
+        return threading.current_thread()
