@@ -192,8 +192,6 @@ my %installer_of = (extension => 'NONE', kit => 'owner');
 
 like(page_text('docs/typescript.md'), qr/migration as the role that installed/,
 	'the page names the role of its migration');
-like(page_text('docs/typescript.md'), qr/Don't pass a Prisma client whose extension opens a transaction/,
-	"... and warns of the extension for Prisma that takes a handler's writes out of its transaction");
 
 foreach my $page (keys %blocks_of)
 {
@@ -255,6 +253,25 @@ JS
 		"$page: the batch handler runs with telemetry, without a complaint");
 	is($node{extension}->safe_psql('postgres', "SELECT count(*) FROM invoices WHERE order_id = '$page'"), 1,
 		'... and has its effect');
+}
+
+append_to_file("$project/outside.mjs", <<"JS");
+import pg from 'pg'
+import { Outbox, Park } from 'pg-outbox-client'
+import { pgAdapter } from 'pg-outbox-client/pg'
+
+const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL, allowExitOnIdle: true })
+const outbox = new Outbox(pgAdapter(pool))
+@{[ block_with('await outsideTransaction') ]}
+await outbox.putMessage('billing', { aggregateType: 'order', aggregateId: 'meant', eventType: 'placed', payload: {} })
+await outbox.drain('billing', { placed: event => placed(event).then(() => new Park('no stock')) }).catch(() => {})
+JS
+{
+	local $ENV{DATABASE_URL} = url_of($node{extension}->port, 'postgres');
+
+	$node{extension}->safe_psql('postgres', 'CREATE TABLE tries (event uuid); GRANT INSERT ON tries TO app');
+	run_in($project, "the page's meant write runs", qw(timeout 120), $oldest_node, 'outside.mjs');
+	is($node{extension}->safe_psql('postgres', 'SELECT count(*) FROM tries'), 1, '... and outlasts the rollback');
 }
 
 my $nest = npm_folder('clients/typescript/t/nestjs');
@@ -328,11 +345,12 @@ $_->() foreach @testing;
 
 	$node{extension}->safe_psql('shop', q{
 		SELECT outbox.subscribe_queue('OUTBOX', name, role => 'app', subject => 'none.>')
-		FROM unnest('{billing, tenants, ambient}'::text[]) name;
+		FROM unnest('{billing, tenants, ambient, injected}'::text[]) name;
 		CREATE TABLE invoices (order_id text, total numeric, tenant text DEFAULT current_setting('app.tenant'));
 		GRANT SELECT, INSERT ON invoices TO app;
 		SELECT outbox.grant_reader('app')});
 	run_in($nest, "the page's handlers, hook and probes do what it says", qw(timeout 400 node handlers.test.js));
+	run_in($nest, 'an injected repository can only read in a handler', qw(timeout 400 node injected.test.js));
 	run_in($nest, "with the page's hook, a service of $_ writes in the handler's transaction",
 		qw(timeout 400 node ambient.test.js), $_)
 	  foreach qw(cls-typeorm cls-prisma cls-drizzle typeorm-transactional);

@@ -5,6 +5,8 @@ import { pgAdapter } from 'pg-outbox-client/pg'
 
 export interface Client<Tx = unknown> {
 	adapter: Adapter<Tx>
+	/** The pool or the root client. */
+	root?: unknown
 	/** Runs a transaction as an application would. */
 	transaction(work: (tx: Tx) => Promise<unknown>): Promise<unknown>
 	/** Inserts a row into the table "effects". */
@@ -21,6 +23,7 @@ export function client<Tx>(adapter: Adapter<Tx>, rest: Omit<Client<NoInfer<Tx>>,
 
 export function onPool(pool: pg.Pool): Client {
 	return client(pgAdapter(pool), {
+		root: pool,
 		async transaction(work) {
 			const tx = await pool.connect()
 

@@ -24,6 +24,7 @@ export const clients = {
 		const sql = postgres(url, { transform: postgres.pascal, prepare: false, onnotice() {} })
 
 		return client(postgresAdapter(sql), {
+			root: sql,
 			transaction: work => sql.begin(work),
 			write: (tx, name) => tx`INSERT INTO effects (name) VALUES (${name})`,
 			close: () => sql.end(),
@@ -38,6 +39,7 @@ export const clients = {
 		})
 
 		return client(kyselyAdapter(db, pool), {
+			root: db,
 			transaction: work => db.transaction().execute(work),
 			write: (tx, name) => tx.insertInto('effects').values({ name }).execute(),
 			build: (tx, name) => tx.insertInto('effects').values({ name }),
@@ -49,6 +51,7 @@ export const clients = {
 		const db = drizzleOnPg(url, { schema: { effects }, casing: 'snake_case' })
 
 		return client(drizzleAdapter(db), {
+			root: db,
 			transaction: work => db.transaction(work),
 			write: (tx, name) => tx.insert(effects).values({ name }),
 			close: () => db.$client.end(),
@@ -59,6 +62,7 @@ export const clients = {
 		const db = drizzleOnPostgres(postgres(url, { transform: postgres.camel, prepare: false, onnotice() {} }))
 
 		return client(drizzleAdapter(db), {
+			root: db,
 			transaction: work => db.transaction(work),
 			write: (tx, name) => tx.insert(effects).values({ name }),
 			close: () => db.$client.end(),
@@ -69,6 +73,7 @@ export const clients = {
 		const db = await new DataSource({ type: 'postgres', url }).initialize()
 
 		return client(typeormAdapter(db), {
+			root: db.manager,
 			transaction: work => db.transaction(work),
 			write: (tx, name) => tx.createQueryBuilder().insert().into('effects', ['name']).values({ name }).execute(),
 			build: (tx, name) => tx.createQueryBuilder().insert().into('effects', ['name']).values({ name }),
@@ -80,6 +85,7 @@ export const clients = {
 		const db = new PrismaClient({ adapter: new PrismaPg({ connectionString: url }) })
 
 		return client(prismaAdapter(db), {
+			root: db,
 			transaction: work => db.$transaction(work, { maxWait: 60_000, timeout: 60_000 }),
 			write: (tx, name) => tx.effect.create({ data: { name } }),
 			close: () => db.$disconnect(),

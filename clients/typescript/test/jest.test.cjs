@@ -42,13 +42,14 @@ describe('under Jest', () => {
 		expect(outcome).toEqual({ effects: 0, error: 'no stock', log: [] })
 	})
 
-	it('Drizzle on a single client works, with a warning', async () => {
-		const single = new pg.Client(url)
+	it('Drizzle on a single client is refused', () => {
+		expect(() => drizzleAdapter(drizzle(new pg.Client(url)))).toThrow('needs a pg.Pool')
+	})
 
-		await single.connect()
-		const outcome = await outcomeOf(drizzleAdapter(drizzle(single)), (tx, insert) => tx.execute(insert))
-		await single.end()
-		expect(outcome).toEqual({ effects: 1, log: [expect.stringContaining('needs a pg.Pool')] })
+	it('a write through the pool is refused', async () => {
+		const outcome = await outcomeOf(pgAdapter(pool), (_, insert) => pool.query(insert))
+
+		expect(outcome).toEqual({ effects: 0, error: expect.stringContaining('outside its transaction'), log: [] })
 	})
 
 	it("a spy sees the handler's query", async () => {

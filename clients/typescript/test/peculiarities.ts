@@ -12,11 +12,12 @@ import { drizzle as oldDrizzle } from 'drizzle-orm-0.33/node-postgres'
 import { spyOn } from 'jest-mock'
 import type { Transaction } from 'kysely'
 import pg from 'pg'
-import type { Message } from 'pg-outbox-client'
+import { Outbox, type Message } from 'pg-outbox-client'
 import { drizzleAdapter } from 'pg-outbox-client/drizzle'
+import { postgresAdapter } from 'pg-outbox-client/postgres'
 import { prismaAdapter } from 'pg-outbox-client/prisma'
 import { typeormAdapter } from 'pg-outbox-client/typeorm'
-import type { TransactionSql } from 'postgres'
+import postgres, { type TransactionSql } from 'postgres'
 import { DataSource, type EntityManager, type EntitySubscriberInterface } from 'typeorm'
 import { Prisma, PrismaClient } from '../build/prisma/client.ts'
 import { client } from './client.ts'
@@ -152,6 +153,13 @@ function ofPostgres() {
 			await tx.savepoint(inner => inner`COMMIT`)
 		}))
 
+	it('postgres.js: handles nothing with version 3, which has no stats', () => {
+		const members = Object.entries(postgres(extensionUrl)).filter(([name]) => name !== 'stats')
+		const outbox = new Outbox(postgresAdapter(Object.fromEntries(members) as never))
+
+		assert.throws(() => outbox.drain('billing', {}), /postgres 4\.4 or newer/)
+	})
+
 	it('postgres.js: runs a query that join() has made', t =>
 		staysSealed<TransactionSql>(t, clients.postgres, async (_, tx) => {
 			const union = tx` UNION ALL `.join([tx`SELECT 1`, tx`SELECT 2`])
@@ -177,16 +185,16 @@ function ofDrizzle() {
 		assert.throws(() => drizzleAdapter(db as never), /drizzle-orm 0\.34 or newer/)
 	})
 
-	it('Drizzle: warns once of a database that it cannot seal, and works with it', async t => {
+	it('Drizzle: handles nothing with a database that it cannot seal, but enqueues with it', async t => {
 		const db = drizzle(extensionUrl)
 		const adapter = drizzleAdapter({ transaction: db.transaction.bind(db) })
 		const f = await Fixture.begin(t, extensionUrl, url => ({ ...clients.pg(url), adapter }))
 
 		t.after(() => db.$client.end())
-		await f.put('a/placed')
-		assert.equal(await f.outbox.drain(f.queue, { placed() {} }), 1)
-		await f.outbox.drain(f.queue, {})
-		assert.deepEqual(f.log.map(line => line.includes('cannot guard')), [true])
+		assert.throws(() => f.outbox.drain(f.queue, {}), /cannot guard/)
+		assert.throws(() => f.work({}), /cannot guard/)
+		await db.transaction(tx => f.outbox.enqueue(tx, f.event('a/placed')))
+		assert.deepEqual(await f.enqueued('aggregate_id'), ['a'])
 	})
 
 	it('Drizzle: seals withReplicas(), and uses only the primary', t => {
@@ -196,12 +204,12 @@ function ofDrizzle() {
 		return staysSealed(t, connect, (f, tx) => f.send(tx, 'COMMIT'))
 	})
 
-	it('Drizzle: warns of an event that is enqueued through a transaction that has ended', async t => {
+	it('Drizzle: refuses an event that is enqueued through a transaction that has ended', async t => {
 		const f = await Fixture.begin(t, extensionUrl, clients.drizzle_pg)
 		const kept = await f.client.transaction(tx => Promise.resolve(tx))
 
-		await f.outbox.enqueue(kept, f.event('a/placed'))
-		assert.match(f.log.join(), /enqueued outside a transaction/)
+		await assert.rejects(f.outbox.enqueue(kept, f.event('a/placed')), /no transaction/)
+		assert.deepEqual(await f.enqueued('aggregate_id'), [])
 	})
 }
 

@@ -1,9 +1,10 @@
 import { CompiledQuery, DummyDriver, Kysely, PostgresIntrospector } from 'kysely'
 import type { DatabaseConnection, Dialect, KyselyPlugin, Transaction } from 'kysely'
 import type { Session } from '../driver/connection.js'
-import type { Adapter } from '../driver/driver.js'
+import { withGuard, type Adapter } from '../driver/driver.js'
 import type { Seal } from '../driver/seal.js'
 import { callbackAdapter } from '../driver/transaction.js'
+import { guardPool } from './outside/pg.js'
 import { pgListener } from './pg/listener.js'
 import { watchPool } from './pg/pool-watch.js'
 import { outlastLostConnections, sizeOf, type PoolEvents } from './pg/pool.js'
@@ -73,10 +74,11 @@ async function inTransaction<DB, Result>(db: Kysely<DB>, work: (tx: Transaction<
  *
  * @param pool - the `pg.Pool` of a `PostgresDialect`, or null for another dialect. Kysely does not listen to its
  * `error` events, so a lost connection would end the process. Nor does it close a connection that is silent.
+ * Only with the pool can the adapter refuse a handler's writes through `db`.
  */
 export function kyselyAdapter<DB>(db: Kysely<DB>, pool: PoolEvents | null): Adapter<Transaction<DB>> {
 	if (pool) outlastLostConnections(pool)
-	return callbackAdapter<Transaction<DB>>({
+	const adapter = callbackAdapter<Transaction<DB>>({
 		poolSize: sizeOf(pool),
 		isInProcess: db.getExecutor().adapter.supportsMultipleConnections === false,
 		watch: pool ? watchPool(pool).watch : undefined,
@@ -98,4 +100,6 @@ export function kyselyAdapter<DB>(db: Kysely<DB>, pool: PoolEvents | null): Adap
 				return onConnection(db, sealConnection(connection, seal, session), seal).transaction().execute(work)
 			}),
 	})
+
+	return withGuard(adapter, () => guardPool(pool))
 }

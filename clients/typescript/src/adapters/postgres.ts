@@ -1,6 +1,9 @@
 import type postgres from 'postgres'
-import { listenerOfClient, type Adapter, type ListenConnection } from '../driver/driver.js'
+import { listenerOfClient, withGuard, type Adapter, type ListenConnection, type OwnAdapter } from '../driver/driver.js'
+import { guardPostgres } from './outside/postgres.js'
 import { pooledAdapter } from './postgres/pooled.js'
+
+const TOO_OLD = 'This postgres.js would let a handler go on outside its transaction. Install postgres 4.4 or newer.'
 
 /** With these options and the application's others, postgres.js makes the connection of its own `sql.listen()`. */
 const FOR_LISTENING = {
@@ -33,10 +36,13 @@ function openListener(options: object, onnotify: (channel: string) => void, oncl
 export function postgresAdapter<Types extends Record<string, unknown>>(
 	sql: postgres.Sql<Types>,
 ): Adapter<postgres.TransactionSql<Types>> {
-	return {
+	const adapter: OwnAdapter<postgres.TransactionSql<Types>> = {
 		...pooledAdapter(sql),
+		cannotHandle: 'largeObject' in sql && !('stats' in sql) ? TOO_OLD : undefined,
 		// Without the application's options, as from a mock, postgres.js would connect to its default server.
 		openListener: listenerOfClient(sql, (...listeners) =>
 			sql.options?.host ? openListener(sql.options, ...listeners) : undefined),
 	}
+
+	return withGuard(adapter, () => guardPostgres(sql))
 }

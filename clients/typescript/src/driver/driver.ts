@@ -13,7 +13,7 @@ export interface Adapter<Tx> {
 	queryAlone(statement: string, session?: Session): Promise<object[]>
 	/** Runs `firstStatement` and then `work` in a new transaction. It rejects unless that has committed. */
 	transaction(firstStatement: string, work: (tx: Tx) => Promise<void>, session?: Session): Promise<void>
-	/** Returns true if `tx`, which has just run a statement, is no transaction but a pool or the like. */
+	/** Returns false if `tx` surely is a transaction. Otherwise `enqueue()` asks the server, in one more round trip. */
 	isOutsideTransaction?(tx: Tx): boolean
 	/** Makes a connection outside the pool, on which workers are woken. Without one, they only poll. */
 	openListener?: ((onNotification: (channel: string) => void, onLost: () => void) => ListenConnection | undefined)
@@ -22,8 +22,14 @@ export interface Adapter<Tx> {
 
 /** What only the library's own adapters tell. */
 export interface OwnAdapter<Tx> extends Adapter<Tx> {
-	/** What the adapter cannot honour. It is logged when a worker or a drain starts. */
-	warning?: string | undefined
+	/** Why the adapter cannot keep a handler inside its transaction. A worker or a drain then does not start. */
+	cannotHandle?: string | undefined
+	/** Makes the application's pool or root client refuse the writes of handlers, and returns what it has guarded. */
+	guardRoots?(): object[]
+}
+
+export function withGuard<Tx>(adapter: Adapter<Tx>, guardRoots: () => object[]): OwnAdapter<Tx> {
+	return Object.assign(adapter, { guardRoots })
 }
 
 /** Marks an adapter's openListener() with the client whose settings it uses. All adapters of that client share it. */

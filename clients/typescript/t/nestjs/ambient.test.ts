@@ -32,14 +32,15 @@ async function writeAndFail({ eventId }: Message): Promise<void> {
 	throw new Park('no stock')
 }
 
-test('without the hook, a failed attempt leaves its row', async () => {
+test("without the hook, the service's write is refused", async () => {
 	const id = await put()
+	const placed = (message: Message) => writeAndFail(message).catch((error: Error) => new Park(error.message))
 
-	await assert.rejects(new Outbox(adapter).drain(QUEUE, { placed: writeAndFail }), /no stock/)
-	assert.equal(await rowsOf(id), 1)
+	await assert.rejects(new Outbox(adapter).drain(QUEUE, { placed }), /outside its transaction|Failed query/)
+	assert.equal(await rowsOf(id), 0)
 })
 
-test('with the hook, it leaves none', async () => {
+test('with the hook, a failed attempt leaves no row', async () => {
 	const id = await put()
 
 	await assert.rejects(outbox.drain(QUEUE, { placed: writeAndFail }), /no stock/)

@@ -40,6 +40,8 @@ export interface Client<Tx = unknown> {
 	adapter: Adapter<Tx>
 	/** What a careless caller passes in place of a transaction. */
 	root: unknown
+	/** Runs a transaction as an application would. */
+	transaction(work: (tx: Tx) => Promise<void>): PromiseLike<unknown>
 	write(tx: Tx, effect: Effect): PromiseLike<unknown>
 	sql(tx: Tx, text: string): PromiseLike<unknown>
 	commit?(tx: Tx): unknown

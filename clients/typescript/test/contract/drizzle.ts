@@ -13,6 +13,7 @@ export function connect(setup: Setup): Client {
 
 	return client(drizzleAdapter(db), {
 		root: db,
+		transaction: work => db.transaction(work),
 		write: (tx, effect) => tx.insert(effects).values(effect),
 		sql: (tx, statement) => tx.execute(statement),
 		repository: (tx, work) => tx.transaction(work),

@@ -9,6 +9,7 @@ export function connect(setup: Setup): Client {
 
 	return client(kyselyAdapter(db, pool), {
 		root: db,
+		transaction: work => db.transaction().execute(work),
 		write: (tx, effect) => tx.insertInto('effects').values(effect).execute(),
 		sql: (tx, text) => sql.raw(text).execute(tx),
 	})

@@ -9,6 +9,17 @@ export function connect(setup: Setup): Client {
 
 	return client(pgAdapter(pool), {
 		root: pool,
+		async transaction(work) {
+			const tx = await pool.connect()
+
+			try {
+				await tx.query('BEGIN')
+				await work(tx)
+				await tx.query('COMMIT')
+			} finally {
+				tx.release(true)
+			}
+		},
 		write: (tx, { queue, aggregate, event, attempt, name }) =>
 			tx.query(INSERT, [queue, aggregate, event, attempt, name]),
 		sql: (tx, text) => tx.query(text),

@@ -7,6 +7,7 @@ export function connect(setup: Setup): Client {
 
 	return client(postgresAdapter(sql), {
 		root: sql,
+		transaction: work => sql.begin(work),
 		write: (tx, effect) => tx`INSERT INTO effects ${tx({ ...effect })}`,
 		sql: (tx, text) => tx.unsafe(text),
 		rollback: tx => tx.rollback(),

@@ -10,6 +10,7 @@ export function connect(setup: Setup): Client {
 
 	return client(prismaAdapter(db, { pool }), {
 		root: db,
+		transaction: work => db.$transaction(work),
 		write: (tx, data) => tx.effect.create({ data }),
 		sql: (tx, text) => tx.$executeRawUnsafe(text),
 		repository: (tx, work) => tx.$transaction(work),

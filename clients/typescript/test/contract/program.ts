@@ -34,6 +34,11 @@ const listenWith = typeof setup.listen === 'number' ? await directAdapter(setup.
 const hooks = setup.hooks ? [outerHook, innerHook] : undefined
 const outbox = new library.Outbox(client.adapter, { ...logging, openTelemetry, listenWith, hooks })
 
+/** What the step "request" leaves to a timer that is older than the worker. */
+const requests: (() => void)[] = []
+
+setInterval(() => requests.shift()?.(), 50)
+
 async function directAdapter(port: number) {
 	return (await connect({ ...setup, port, pooler: false })).adapter
 }
@@ -111,6 +116,12 @@ async function repository({ steps }: Step, context: Context): Promise<unknown> {
 	}
 }
 
+function request({ steps }: Step, context: Context): Promise<unknown> {
+	const serve = () => client.transaction(tx => runList(steps, { ...context, tx }))
+
+	return new Promise(resolve => requests.push(() => resolve(serve())))
+}
+
 async function endChild(): Promise<void> {
 	const child = spawn('sleep', ['600'])
 
@@ -139,12 +150,16 @@ const actions: Record<string, (step: Step, context: Context) => unknown> = {
 	add: write,
 	repository,
 	derive,
+	request,
 	sql: ({ text }, { tx }) => client.sql(tx, text),
 	commit: (_, { tx }) => (client.commit ? client.commit(tx) : client.sql(tx, 'COMMIT')),
 	rollback: (_, { tx }) => (client.rollback ? client.rollback(tx) : client.sql(tx, 'ROLLBACK')),
 	reconnect: (_, { tx }) => client.reconnect?.(tx),
 	enqueue: ({ text }, { tx, message }) => enqueue(tx, text, message),
 	enqueue_outside: ({ text }, { message }) => enqueue(client.root, text, message),
+	write_outside: ({ text }, { message }) => writeEffect(text, message, client.root),
+	read_outside: () => client.sql(client.root, 'SELECT count(*) FROM effects'),
+	meant: ({ steps }, context) => library.outsideTransaction(() => runList(steps, context)),
 
 	list: ({ steps }, context) => runList(steps, context),
 	all: ({ steps }, context) => Promise.all(steps.map(step => runStep(step, context))),

@@ -20,6 +20,7 @@ export async function connect({ host, port, database, user, password, poolSize }
 
 	return client(typeormAdapter(db), {
 		root: db.manager,
+		transaction: work => db.transaction(work),
 		write: (tx, effect) => tx.save(effects, effect),
 		sql: (tx, text) => tx.query(text),
 		commit: tx => tx.queryRunner!.commitTransaction(),

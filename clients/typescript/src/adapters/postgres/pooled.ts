@@ -15,7 +15,7 @@ export function pooledAdapter<Types extends Record<string, unknown>>(
 	const adapter = callbackAdapter<Tx>({
 		poolSize: sizeOf(sql),
 		query: async (tx, statement, values) => await tx.unsafe(statement, values),
-		isOutsideTransaction: tx => 'reserve' in tx,
+		isOutsideTransaction: tx => !('savepoint' in tx),
 		inTransaction: <Result>(work: (tx: Tx) => Promise<Result>, session: Session, seal?: Seal) =>
 			sql.begin(tx => work(sealPostgres(tx, session, seal))) as Promise<Result>,
 	})
