@@ -151,10 +151,8 @@ def is_write(sql: str) -> bool:
 
 def begin_attempt(queue: str, event_ids: Sequence[str], key: int, traceparent: str | None) -> Statement:
     """It takes the messages, and seals the transaction. The key names that transaction to other sessions."""
-    values = [queue, _array_of(event_ids), str(key)]
-    if traceparent:
-        return Statement("SELECT outbox.begin_attempt({}, {}::uuid[], {}::bigint, {})", [*values, traceparent])
-    return Statement("SELECT outbox.begin_attempt({}, {}::uuid[], {}::bigint)", values)
+    sql = "SELECT outbox.begin_attempt({}, {}::uuid[], {}::bigint, {}, true)"
+    return Statement(sql, [queue, _array_of(event_ids), str(key), traceparent or ""])
 
 
 def discard(queue: str, event_id: str) -> Statement:
@@ -167,14 +165,19 @@ BATCH_LEASE = 60
 
 
 def receive(queue: str, count: int, *, as_batch: bool) -> Statement:
-    """Its rows have the fields of a Message. The server checks the condition once, before it calls the function."""
+    """Its rows have the fields of a Message.
+
+    The server checks the conditions once, before it calls the function. On a standby, that would only find nothing,
+    so the second condition fails there like a write.
+    """
     function, lease = ("receive_many", BATCH_LEASE) if as_batch else ("receive", _LEASE)
     sql = f"""
         SELECT event_id::text, event_type, aggregate_type, aggregate_id, aggregate_version, subject, attempt,
             coalesce(headers, jsonb_build_object())::text, payload::text,
             CASE WHEN payload IS NULL THEN encode(data, 'hex') END
         FROM outbox.{function}({{}}, {{}}::integer, '{lease} s')
-        WHERE (SELECT set_config('lock_timeout', '1s', true)) IS NOT NULL"""
+        WHERE (SELECT set_config('lock_timeout', '1s', true)) IS NOT NULL
+            AND (SELECT CASE WHEN pg_is_in_recovery() THEN pg_current_xact_id() END) IS NULL"""
     return Statement(sql, [queue, str(count)])
 
 
@@ -190,7 +193,7 @@ ACCESS = Statement("""
         has_schema_privilege('outbox', 'USAGE') AND bool_and(has_function_privilege(oid, 'EXECUTE')),
         quote_literal(current_user)
     FROM unnest(ARRAY['receive', 'receive_many', 'begin_attempt', 'take', 'take_many', 'give_back_many', 'give_back',
-        'park_message', 'snooze_message', 'running_attempts', 'terminate_attempts']) AS needed
+        'park_message', 'snooze_message', 'running_attempts', 'terminate_attempts', 'may_listen']) AS needed
     LEFT JOIN pg_proc ON proname = needed AND pronamespace = 'outbox'::regnamespace""")
 
 MAY_LISTEN = Statement("SELECT outbox.may_listen()")
