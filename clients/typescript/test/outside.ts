@@ -12,7 +12,7 @@ import type { ReservedSql, Sql } from 'postgres'
 import { PrismaClient } from '../build/prisma/client.ts'
 import { onPool } from './client.ts'
 import { clients } from './clients.ts'
-import { extensionUrl, Fixture, until, type Connect } from './fixture.ts'
+import { changeUrl, extensionUrl, Fixture, until, type Connect } from './fixture.ts'
 
 type Work<Root> = (f: Fixture, root: Root, tx: unknown) => unknown
 
@@ -204,6 +204,36 @@ function ofPg() {
 	})
 }
 
+/** A test can send BEGIN to a pool with one connection, and pass that pool as its transaction. */
+async function drainsInPool(t: TestContext, connect: Connect): Promise<void> {
+	const f = await Fixture.begin(t, extensionUrl, connect)
+	const transaction = f.client.root
+
+	await f.put('a/placed')
+	await f.send(transaction, 'BEGIN')
+	const drained = f.outbox.drain(f.queue, { placed: f.record }, { transaction })
+	assert.equal(await drained.finally(() => f.send(transaction, 'ROLLBACK')), 1)
+	assert.deepEqual([await f.effects(), await f.stored('attempts')], [[], [0]])
+}
+
+function ofTests() {
+	it("pg: lets a handler write through a pool that is its test's transaction", t =>
+		drainsInPool(t, url => onPool(new pg.Pool({ connectionString: url, max: 1 }))))
+
+	it("postgres.js: lets a handler write through a root that is its test's transaction", t =>
+		drainsInPool(t, url => clients.postgres(changeUrl(url, { search: 'max=1' }))))
+
+	it("refuses a write outside a test's transaction", async t => {
+		const f = await Fixture.begin(t, extensionUrl, clients.pg)
+		const placed = (message: Message) => f.record(message, f.client.root)
+
+		await f.put('a/placed')
+		await f.client.transaction(transaction =>
+			assert.rejects(f.outbox.drain(f.queue, { placed }, { transaction }), REFUSED))
+		assert.deepEqual(await f.effects(), [])
+	})
+}
+
 function ofPostgres() {
 	async function reserving(sql: Sql, work: (reserved: ReservedSql) => Promise<unknown>): Promise<void> {
 		const reserved = await sql.reserve()
@@ -301,4 +331,5 @@ export function outside(): void {
 	ofPg()
 	ofPostgres()
 	ofPrisma()
+	ofTests()
 }
