@@ -4,8 +4,8 @@
 run_instructions() {
 	local counts kind
 	counts=$("${AS_POSTGRES[@]}" env -C "$WORK" BUILT_COPY="$WORK/src" "$WORK/src/bench/capture" --instructions)
-	for kind in unguarded guarded kit given given_many captured projected unrelated; do
-		record "$kind" "$(sed -n "1s/.* $kind \([0-9]*\).*/\1/p" <<<"$counts")"
+	for kind in unguarded guarded kit given given_many captured projected unrelated memory memory_more; do
+		record "$kind" "$(sed -n "1s/.* $kind \([0-9.]*\).*/\1/p" <<<"$counts")"
 	done
 }
 
@@ -20,4 +20,8 @@ report_instructions() {
 	table_row 'an inserted row of a captured table' "$(median captured)"
 	table_row '... with a projection that queries a table' "$(median projected)"
 	table_row 'an unrelated query' "$(median unrelated)"
+	printf '\n'
+	table_head '' 'memory, bytes an event'
+	table_row 'a transaction with 100,000 events of given ids' "$(median memory)"
+	table_row '... with 400,000' "$(median memory_more)"
 }
