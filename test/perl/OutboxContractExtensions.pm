@@ -1,7 +1,7 @@
 # OutboxContractExtensions.pm
 #
 # The parts of the libraries' suite in which an application adds to a library: hooks, handlers for an aggregate type,
-# probes, and a test of its own. Each gets running workers.
+# a second worker, probes, and a test of its own. Each gets running workers.
 
 package OutboxContractExtensions;
 
@@ -13,7 +13,7 @@ use OutboxContractCases;
 use OutboxContractChecks;
 use Test::More;
 
-our @EXPORT = qw(check_hooks check_hooks_of_batches check_probes check_listing check_refused_listing);
+our @EXPORT = qw(check_hooks check_hooks_of_batches check_rival check_probes check_listing check_refused_listing);
 
 my @written = (step(write => 'a'), step(write => 'b'), step(enqueue => 'issued'));
 
@@ -75,6 +75,19 @@ sub check_hooks_of_batches
 	eventually($workers, 'a batch passes the hooks', sub { $_->have_left('hooked/1', 'hooked/2') });
 	each_is($workers, '... once', sub { $_->effects_of('hooked') }, '1:([ab]) 2:ab, 2 events');
 	_check_aggregate_types($workers);
+	return;
+}
+
+# The workers have the option "rival".
+sub check_rival
+{
+	my ($workers) = @_;
+	my @messages = map { "contested $_/1" } 1 .. 8;
+
+	eventually($workers, 'a second worker with other handlers is refused, and told what to do',
+		sub { scalar grep { $_->{refused} =~ /its own queue/ } $_->lines('refused') });
+	$_->put_all(map { [ $_, [ work() ] ] } @messages) foreach @$workers;
+	each_is_done($workers, '... and the first gets all messages', @messages);
 	return;
 }
 

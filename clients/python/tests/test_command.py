@@ -183,10 +183,10 @@ def test_a_worker_without_a_grant_logs_advice_and_goes_on(project):
         process.terminate()
 
 
-def test_a_worker_under_gevent_says_what_to_do(project):
+def test_a_worker_under_gevent_is_refused(project):
     pytest.importorskip("gevent")
-    _, output = project.run("-m", "gevent.monkey", "--module", "pg_outbox", "handlers:billing", "--until-idle")
-    assert output.count("without gevent") == 1
+    code, output = project.run("-m", "gevent.monkey", "--module", "pg_outbox", "handlers:billing", "--until-idle")
+    assert (code, output.count("without gevent")) == (1, 1)
 
 
 def test_an_old_psycopg_is_refused(project):

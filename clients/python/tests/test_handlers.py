@@ -3,6 +3,7 @@
 import asyncio
 import math
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import timedelta
 from decimal import Decimal
@@ -13,7 +14,7 @@ import psycopg
 import pydantic
 import pytest
 
-from pg_outbox import Event, Park, RetryAfter, Snooze
+from pg_outbox import Event, Park, RetryAfter, Snooze, Worker
 from pg_outbox._worker import deadlocks
 from pg_outbox.psycopg import AsyncQueue, Queue
 
@@ -62,14 +63,51 @@ def work_beside(shop, annotation):
     [
         (Event[Delayed], "payload.delays[] has the type timedelta"),
         (Event[Part | Unresolved], "'Customer' is not defined"),
-        (Event[Part] | Event[Waited], "Event[A | B]"),
+        (Event[Part] | Event[Delayed], "payload.delays[] has the type timedelta"),
+        (dict[str, Event[Part]], "Event[A | B]"),
     ],
 )
-def test_an_annotation_that_cannot_be_honoured_is_named_at_the_start(shop, caplog, annotation, words):
-    work_beside(shop, annotation)
-    (warning,) = warnings_of(caplog)
-    assert words in warning
-    assert "'delayed'" in warning
+def test_an_annotation_that_cannot_be_honoured_is_refused_at_the_start(shop, annotation, words):
+    with pytest.raises(ValueError, match=f"'delayed'.*{re.escape(words)}"):
+        work_beside(shop, annotation)
+    assert (shop.effects(), shop.errors()) == ([], {})
+
+
+@pytest.mark.parametrize(
+    "annotation",
+    [Event[Part] | Event[Waited], Event[Waited] | None, list[Event[Part] | Event[Waited]], Iterable[Event[Waited]]],
+)
+def test_each_form_of_an_annotation_checks_the_payload(shop, annotation):
+    queue, seen = Queue(shop.queue, psycopg.connect), []
+
+    @queue.on("placed")
+    def handle(event: annotation, connection):
+        seen.append(event.payload)
+
+    shop.put("1", payload={"delay": "PT1S"})
+    shop.put("2", payload={"delay": "soon"})
+    shop.work(queue)
+    assert (seen, list(shop.errors())) == ([Waited(delay=timedelta(seconds=1))], ["2"])
+
+
+async def test_a_second_worker_of_a_queue_needs_the_same_handlers(shop):
+    def queue_with(**handlers):
+        queue = Queue(shop.queue, psycopg.connect, ignore_unknown=True)
+        for event_type, handler in handlers.items():
+            queue.on(event_type)(handler)
+        return queue
+
+    def writing(name):
+        return lambda event, connection: connection.execute("INSERT INTO effects VALUES (%s)", [name])
+
+    async with Worker(queue_with(placed=writing("first"))), Worker(queue_with(placed=writing("replica"))):
+        for rival in queue_with(paid=writing("paid")), queue_with(placed=lambda event, connection: None):
+            with pytest.raises(ValueError, match="all handlers on one Queue"):
+                await Worker(rival).__aenter__()
+    shop.put("1")
+    async with Worker(queue_with(placed=writing("placed"), paid=writing("paid")), until_idle=True) as worker:
+        await worker.wait()
+    assert shop.effects() == ["placed"]
 
 
 @pytest.mark.parametrize(
@@ -89,14 +127,15 @@ async def async_generator(event, connection):
 
 
 @pytest.mark.parametrize("handler", [generator, async_generator])
-def test_a_generator_is_named_at_the_start_and_consumes_no_event(shop, caplog, handler):
+def test_a_generator_is_refused_at_the_start_and_in_a_test(shop, handler):
     queue = Queue(shop.queue, psycopg.connect)
     queue.on("placed")(handler)
     shop.put("1")
-    shop.work(queue)
-    assert (shop.effects(), list(shop.errors())) == ([], ["1"])
-    (warning,) = warnings_of(caplog)
-    assert "yield" in warning
+    with pytest.raises(ValueError, match="yield"):
+        shop.work(queue)
+    with psycopg.connect() as connection, pytest.raises(ValueError, match="yield"):
+        queue.deliver(connection, "order", 2, "placed", {})
+    assert (shop.effects(), shop.errors()) == ([], {})
 
 
 def test_the_halves_of_a_batch_get_fresh_payloads_and_headers(shop):
@@ -164,6 +203,10 @@ def test_retry_after_is_a_warning_without_a_traceback(shop, caplog):
 def test_a_negative_or_endless_snooze_is_refused(wait):
     with pytest.raises(ValueError, match="Snooze"):
         Snooze(wait)
+
+
+def test_a_deadline_that_has_just_passed_is_a_snooze_of_zero():
+    assert Snooze(-0.0002).seconds == Snooze(timedelta(milliseconds=-900)).seconds == 0
 
 
 def snoozing(shop, wait, connect=psycopg.connect):

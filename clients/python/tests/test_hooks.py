@@ -260,15 +260,13 @@ def test_what_a_hook_notes_at_its_end_reaches_before_commit(shop):
     assert shop.effects() == ["handler", "hook"]
 
 
-def test_a_registration_that_cannot_work_is_named(shop, queue, caplog):
-    """Version 1.7.0 has accepted such an aggregate type, so it only gets a warning."""
+def test_a_registration_that_cannot_work_is_refused(shop, queue):
     with pytest.raises(TypeError, match="around"):
         queue.around(True)
     shop.work(queue)
-    assert "aggregate_type" not in caplog.text
     queue.on("paid", aggregate_type=("order", "parcel"))(lambda event, connection: None)
-    shop.work(queue)
-    assert "aggregate_type" in caplog.text
+    with pytest.raises(ValueError, match="aggregate_type"):
+        shop.work(queue)
 
 
 def test_a_hook_that_resets_after_a_failed_flush_hides_no_deadlock(shop, caplog):

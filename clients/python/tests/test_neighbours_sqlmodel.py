@@ -32,7 +32,9 @@ class Order:
 
     @classmethod
     def model_validate(cls, value):
-        return Placed.model_validate(value)
+        order = cls()
+        order.total = Placed.model_validate(value).total
+        return order
 
     @classmethod
     def model_validate_json(cls, text):
@@ -78,6 +80,7 @@ def test_a_handler_gets_the_session_of_sqlmodel(shop):
         session.commit()
         session.refresh(row)
         assert row in session.exec(sqlmodel.select(Effect)).all()
+        sqlalchemy.enqueue(session, "effect", row.name, "written", row)
         assert row.name != "fails"
 
     shop.put("fails", "works")

@@ -191,7 +191,7 @@ def test_an_error_says_that_a_type_is_not_supported():
 
 
 @pytest.mark.parametrize("family", ["dataclass", "TypedDict", "model"])
-def test_a_payload_without_any_field_of_its_class_gets_one_warning(family, caplog):
+def test_a_payload_without_any_field_of_its_class_fails(family):
     @dataclass
     class Defaults:
         total: int = 0
@@ -205,11 +205,10 @@ def test_a_payload_without_any_field_of_its_class_gets_one_warning(family, caplo
     kind = {"dataclass": Defaults, "TypedDict": DefaultsDict, "model": DefaultsModel}[family]
     for text in "{}", '{"total": 0, "colour": "red"}':
         received(kind, text)
-    assert caplog.messages == []
-    for _ in range(2):
-        assert received(kind, '{"Total": 5}').payload == kind()
-    (warning,) = caplog.messages
-    assert kind.__name__ in warning
+    for annotation in kind, kind | None:
+        with pytest.raises(TypeError, match=rf"none of the fields of {kind.__name__}.*{kind.__name__} \| dict"):
+            received(annotation, '{"Total": 5}')
+    assert received(kind | dict, '{"Total": 5}').payload == {"Total": 5}
 
 
 @pytest.mark.parametrize("payload", [{"x": float("nan")}, {"x": object()}])
@@ -261,9 +260,169 @@ def test_a_class_with_only_the_reading_method_of_a_model():
     assert codec.read(Own, '{"total": 1}', None, is_envelope=False) == {"total": 1}
 
 
-def test_an_optional_model_that_finds_no_field_gets_the_warning(caplog):
-    class Defaults(pydantic.BaseModel):
-        total: int = 0
+class Login(pydantic.BaseModel):
+    password: pydantic.SecretStr
 
-    codec.read(Defaults | None, '{"sum": 1}', None, is_envelope=False)
-    assert "none of the fields" in caplog.text
+
+class Logins(pydantic.BaseModel):
+    logins: dict[str, list[Login]]
+
+
+class Loose(pydantic.BaseModel, extra="allow"):
+    value: Any = None
+
+
+class ReadByAlias(pydantic.BaseModel):
+    total: int = pydantic.Field(0, validation_alias="sum")
+
+
+class WrittenByAlias(pydantic.BaseModel):
+    total: int = pydantic.Field(serialization_alias="sum")
+
+
+class Excluding(pydantic.BaseModel):
+    count: int = 1
+    total: int = pydantic.Field(0, exclude=True)
+
+
+class Rated(pydantic.BaseModel):
+    rate: float | None
+
+
+class Holder(pydantic.BaseModel):
+    placed: PlacedModel
+
+
+@pytest.mark.parametrize(
+    "model",
+    [
+        Login(password="hidden"),
+        Logins(logins={"a": [Login(password="hidden")]}),
+        Loose(value=[pydantic.SecretStr("hidden")]),
+        Loose(other=Login(password="hidden")),
+        Loose(value=float("nan")),
+        ReadByAlias(sum=5),
+        WrittenByAlias(total=5),
+        Excluding(total=5),
+        Rated(rate=float("inf")),
+        Holder(placed=PaidModel(total=1, method="card")),
+    ],
+    ids=lambda model: type(model).__name__,
+)
+def test_a_model_that_would_arrive_with_other_values_is_refused(model):
+    for payload in model, {"nested": [model]}:
+        with pytest.raises((TypeError, ValueError)) as error:
+            codec.write(payload)
+        assert "hidden" not in str(error.value)
+
+
+def test_the_remedies_for_a_refused_model_work():
+    class Open(Login):
+        @pydantic.field_serializer("password", when_used="json")
+        def reveal(self, secret):
+            return secret.get_secret_value()
+
+    with pytest.raises(TypeError, match=r'Excluding\.total .* field_serializer.* model_dump\(mode="json"'):
+        codec.write(Excluding(total=5))
+    assert codec.write(Excluding(total=5).model_dump(mode="json", by_alias=True)) == '{"count": 1}'
+    assert received(Open, codec.write(Open(password="hidden"))).payload == Open(password="hidden")
+
+
+def test_a_model_that_loses_no_value_is_written():
+    class Rich(pydantic.BaseModel):
+        delay: timedelta = timedelta(seconds=1.5)
+        keys: frozenset[UUID] = frozenset({uuid4(), uuid4()})
+        by_day: dict[date, tuple[Decimal, Size]] = pydantic.Field({date(2030, 1, 2): (TOTAL, Size.SMALL)})
+        paid: PaidModel = PaidModel(total=1, method="card")
+        line: Line = Line(Sku("a"), Size.SMALL)
+        stars: str = "**********"
+
+        @pydantic.computed_field
+        def double(self) -> int:
+            return 2
+
+    untyped = [VALUES, (1, Size.SMALL), {7: timedelta(1)}, {uuid4(), uuid4()}, Rich(), Plain(**VALUES)]
+    for model in Rich(), Excluding(), pydantic.RootModel[list[Rich]]([Rich()]):
+        assert received(type(model), codec.write(model)).payload == model
+    assert received(Loose, codec.write(Loose(value=untyped, other=TOTAL))).payload.other == str(TOTAL)
+
+
+@pytest.mark.parametrize("wrap", ["{}", '{{"specversion": "1.0", "type": "placed", "data": {}}}'])
+def test_a_long_number_keeps_its_digits_under_each_annotation(wrap):
+    class Exact(pydantic.BaseModel):
+        total: Decimal
+        count: Decimal
+        rate: Any
+
+    text = wrap.format(f'{{"total": {TOTAL}, "count": {2**80 + 1}, "rate": 0.1}}')
+    expected = {"total": TOTAL, "count": 2**80 + 1, "rate": 0.1}
+    for kind in Any, dict, dict[str, Any], dict[str, float | Decimal]:
+        assert received(kind, text).payload == expected
+    for kind in Exact, Exact | None, Exact | PaidModel:
+        assert vars(received(kind, text).payload) == expected
+
+
+def test_a_number_that_no_float_can_hold_fails():
+    with pytest.raises(TypeError, match="float"):
+        received(float, f"1{'0' * 400}.5")
+
+
+def test_a_strict_model_arrives_inside_a_list():
+    class Strict(Model, strict=True):
+        pass
+
+    assert received(list[Strict], codec.write([Strict(**VALUES)])).payload == [Strict(**VALUES)]
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (datetime | date, date(2030, 1, 2)),
+        (list[datetime] | list[date], [date(2030, 1, 2)]),
+        (date | Decimal, Decimal("20300102")),
+        (Decimal | float, 0.1),
+        (list[float] | list[int], [2**80 + 1]),
+    ],
+)
+def test_a_union_gives_the_type_that_was_enqueued(kind, value):
+    assert repr(received(kind, codec.write(value)).payload) == repr(value)
+
+
+@pytest.mark.parametrize("family", ["dataclass", "model"])
+def test_a_union_does_not_guess_between_its_classes(family):
+    base, define = (object, dataclass) if family == "dataclass" else (pydantic.BaseModel, lambda kind: kind)
+
+    @define
+    class Opened(base):
+        total: int
+
+    @define
+    class Closed(base):
+        total: int
+
+    @define
+    class Discounted(base):
+        total: int
+        discount: int = 10
+
+    assert received(Discounted | Opened, codec.write(Opened(total=1))).payload == Opened(total=1)
+    with pytest.raises(TypeError, match="both Opened and Closed"):
+        received(Opened | Closed, codec.write(Closed(total=1)))
+
+
+def test_a_field_that_is_no_argument_of_its_dataclass_arrives():
+    @dataclass(frozen=True)
+    class Stamped:
+        key: UUID = field(default_factory=uuid4, init=False)
+
+    stamped = Stamped()
+    assert received(Stamped, codec.write(stamped)).payload == stamped
+
+
+def test_an_alias_in_a_dataclass_of_pydantic_fails():
+    @pydantic.dataclasses.dataclass
+    class Aliased:
+        total: int = pydantic.Field(0, alias="sum")
+
+    with pytest.raises(TypeError, match="BaseModel"):
+        received(Aliased, codec.write(Aliased(sum=5)))

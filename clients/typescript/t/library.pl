@@ -104,7 +104,7 @@ local $ENV{OUTBOX_TEST_EDITIONS} = encode_json(\@editions);
 local $ENV{OUTBOX_TEST_KIT} = kit_file();
 run_in($library, "test/$_.test.ts passes",
 	qw(timeout 400 node --experimental-strip-types --test-reporter=spec), "test/$_.test.ts")
-  foreach qw(long_waits pglite casts);
+  foreach qw(long_waits pglite casts payloads);
 
 run_in($library, 'test/jest.test.cjs passes',
 	qw(timeout 400 node_modules/.bin/jest --runInBand --config test/jest.config.json));

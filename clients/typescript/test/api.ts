@@ -50,6 +50,9 @@ function linesOf(report: string): string[] {
 	})
 }
 
+/** The changelog has the step for each of these. */
+const REMOVED = ['HandleOptions: unwrapCloudEvents?: boolean | undefined;']
+
 const released = linesOf(reportOf(resolve(process.argv[2]!)))
 const current = linesOf(reportOf(resolve('.')))
 const interfaces = released.flatMap(line => /interface (\w+)/.exec(line)?.[1] ?? [])
@@ -57,5 +60,5 @@ const added = current.filter(line => !released.includes(line))
 const isRequiredMember = (line: string) => interfaces.includes(/^(\w+): (readonly )?\w+[:(<]/.exec(line)?.[1] ?? '')
 
 assert.ok(interfaces.includes('Adapter'), 'the report of the release has its interfaces')
-assert.deepEqual(released.filter(line => !current.includes(line)), [], 'nothing is removed or changed')
+assert.deepEqual(released.filter(line => !current.includes(line)), REMOVED, 'nothing else is removed or changed')
 assert.deepEqual(added.filter(isRequiredMember), [], 'a released interface gets only optional members')

@@ -63,6 +63,10 @@ class Queue(BaseQueue):
         statement = sql.put_message(self.name, aggregate_type, aggregate_id, event_type, payload, options)
         finish(self._deliver(DjangoTransaction(connections[self.using], is_owned=False), statement))
 
+    @property
+    def _identity(self) -> object:
+        return self.name if self.using == DEFAULT_DB_ALIAS else (self.name, self.using)
+
     async def _connect(self) -> Transaction:
         wrapper = connections.create_connection(self.using)
         options = {name: value for name, value in wrapper.settings_dict["OPTIONS"].items() if name != "pool"}

@@ -105,12 +105,29 @@ async def list_events(client: Any, aggregate_id: str) -> None:
     signals.emit(enqueued=[{"type": e.type, "aggregateId": e.aggregate_id, "payload": e.payload} for e in events])
 
 
+async def work_as_rival(name: str, stop: asyncio.Event) -> None:
+    client = client_of(given)
+    queue = client.create_queue(name, True)
+
+    async def concurrent(*_: Any) -> None:
+        pass
+
+    queue.on("other")(concurrent if client.is_async else lambda *_: None)
+    try:
+        async with Worker(queue):
+            await stop.wait()
+    except ValueError as error:
+        signals.emit(refused=str(error))
+
+
 async def serve(workers: list[Worker], probes: Probes | None) -> None:
     stop = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
 
     async def work(worker: Worker) -> None:
         async with worker:
+            if given.get("rival"):
+                await work_as_rival(worker.queue.name, stop)
             await stop.wait()
 
     if probes:

@@ -1,6 +1,7 @@
 """Does what a payload says. With a blocking client, the coroutines never suspend, and branches are threads."""
 
 import asyncio
+import math
 import multiprocessing
 import os
 import signal
@@ -43,6 +44,7 @@ class Step:
 @dataclass
 class Script:
     attempts: list[list[Step]]
+    value: Any = None
 
 
 class Unreadable(Exception):
@@ -146,6 +148,9 @@ class Run:
                 await self.client.repository(lambda: self.all_of(step.steps))
             case "enqueue" | "enqueue_outside":
                 await getattr(self.client, step.do)("invoice", self.event.aggregate_id, step.text, {})
+            case "echo" | "enqueue_nan":
+                value = self.event.payload.value if step.do == "echo" else math.nan
+                await self.client.enqueue("invoice", self.event.aggregate_id, step.text, {"value": value})
             case "derive":
                 options = OPTIONS_OF_DERIVED | {"event_id": self.event.derive_id(step.text)}
                 await self.client.enqueue("invoice", self.event.aggregate_id, step.text, {}, **options)

@@ -27,7 +27,7 @@ interface EventFields {
 	onConflict?: 'error' | 'return' | undefined
 }
 
-/** An event to enqueue. Its `eventType` decides the type of its `payload`, which `JSON.stringify()` writes. */
+/** An event to enqueue. Its `eventType` decides the type of its `payload`, which must fit into JSON. */
 export type NewEvent<Events> = {
 	[Type in keyof Events & string]: EventFields & { eventType: Type; payload: Events[Type] }
 }[keyof Events & string]
@@ -66,7 +66,7 @@ export interface Message<Payload = unknown, Type extends string = string> extend
 	eventType: Type
 	aggregateType: string
 	aggregateId: string
-	/** The result of `JSON.parse()`. Only a schema checks at run time that it has this type. */
+	/** Parsed JSON, with a string for each number that would be rounded. Only a schema checks its type at run time. */
 	payload: Payload
 }
 
@@ -75,7 +75,7 @@ export interface OtherMessage extends MessageFields {
 	eventType: string | null
 	aggregateType: string | null
 	aggregateId: string | null
-	/** The result of `JSON.parse()`, or undefined if the body is not JSON. */
+	/** Parsed JSON, or undefined if the body is not JSON. */
 	payload: unknown
 	/** The body, only if it is not JSON. */
 	data?: Uint8Array

@@ -1,4 +1,5 @@
 // Finds the application's handler for the messages of a transaction, by their event types and aggregate types.
+import { types } from 'node:util'
 import type { EventChoice } from '../core/choice.js'
 import type { Handler, OtherMessage } from '../core/message.js'
 import { checkIsSchema, validate, type StandardSchema } from '../core/schema.js'
@@ -14,6 +15,14 @@ export type Dispatch<Tx> = (
 	messages: OtherMessage[],
 	onIgnored: (message: OtherMessage) => void,
 ) => HandlerCall<Tx> | undefined
+
+/** The application's function for each pair of an event type and an aggregate type. The keys only serve comparisons. */
+export type Registered = Map<string, unknown>
+
+export interface Dispatcher<Tx> {
+	dispatch: Dispatch<Tx>
+	registered: Registered
+}
 
 type AnyHandler<Tx> = Handler<OtherMessage, Tx>
 
@@ -37,6 +46,17 @@ class Registry<Value> {
 		return byAggregateType?.get(aggregateType) ?? byAggregateType?.get(undefined)
 	}
 
+	toRegistered(functionOf: (value: Value) => unknown): Registered {
+		const registered: Registered = new Map()
+
+		for (const [eventType, byAggregateType] of this.byEventType) {
+			for (const [aggregateType, value] of byAggregateType) {
+				registered.set(JSON.stringify([eventType, aggregateType]), functionOf(value))
+			}
+		}
+		return registered
+	}
+
 	/** The error names the aggregate type if the event type has a handler for another. */
 	noHandler({ eventType, aggregateType }: OtherMessage, remedy: string): Error {
 		const aggregate = this.byEventType.has(eventType) ? ` for aggregate type ${JSON.stringify(aggregateType)}` : ''
@@ -48,6 +68,12 @@ class Registry<Value> {
 function checkPayload({ eventType, payload }: OtherMessage): void {
 	if (payload === undefined) {
 		throw new Error(`the payload of this event of type ${JSON.stringify(eventType)} is not JSON`)
+	}
+}
+
+function refuseGenerator(name: string, handler: unknown): void {
+	if (types.isGeneratorFunction(handler)) {
+		throw new TypeError(`${name} is a generator, so its code would never run. Make it an async function.`)
 	}
 }
 
@@ -64,14 +90,18 @@ function hasOnlyHandlers(handlers: object | undefined): boolean {
 	return handlers != null && isPlain(handlers) && Object.values(handlers).every(isHandler)
 }
 
+/** A handler, and the object that is its `this`. */
+type Method<Tx> = [handler: AnyHandler<Tx>, owner: object | undefined]
+
 /** Refuses an instance of a class, whose other methods an event's type could name. */
-function register<Tx>(registry: Registry<AnyHandler<Tx>>, handlers: object, aggregateType?: string): void {
+function register<Tx>(registry: Registry<Method<Tx>>, handlers: object, aggregateType?: string): void {
 	if (!isPlain(handlers)) {
 		throw new TypeError('the handlers must be a plain object, such as { placed: event => billing.placed(event) }')
 	}
 	for (const [eventType, handler] of Object.entries(handlers)) {
 		if (typeof handler !== 'function') continue
-		registry.set(eventType, aggregateType, (handler as AnyHandler<Tx>).bind(handlers))
+		refuseGenerator(`the handler "${eventType}"`, handler)
+		registry.set(eventType, aggregateType, [handler as AnyHandler<Tx>, handlers])
 	}
 }
 
@@ -80,25 +110,27 @@ export function dispatchByType<Tx>(
 	handlers: object,
 	byAggregateType: Record<string, object>,
 	otherwise: AnyHandler<Tx> | undefined,
-): Dispatch<Tx> {
-	const registry = new Registry<AnyHandler<Tx>>()
+): Dispatcher<Tx> {
+	const registry = new Registry<Method<Tx>>()
 
 	if (!isPlain(byAggregateType) || !Object.values(byAggregateType).every(hasOnlyHandlers)) {
 		throw new TypeError('byAggregateType needs plain objects of functions, such as { parcel: { cancelled } }')
 	}
+	refuseGenerator('"otherwise"', otherwise)
 	register(registry, handlers)
 	for (const [aggregateType, own] of Object.entries(byAggregateType)) register(registry, own, aggregateType)
 
-	return (messages, onIgnored) => {
+	const dispatch: Dispatch<Tx> = (messages, onIgnored) => {
 		const message = messages[0]!
 		const registered = registry.find(message)
-		const handler = registered ?? otherwise
+		const [handler, owner] = registered ?? [otherwise, undefined]
 
 		if (!handler) throw registry.noHandler(message, 'add one, or the option "otherwise"')
 		if (registered) checkPayload(message)
 		else onIgnored(message)
-		return { messages, run: (tx, signal) => handler(message, tx, signal) }
+		return { messages, run: (tx, signal) => handler.call(owner, message, tx, signal) }
 	}
+	return { dispatch, registered: registry.toRegistered(([handler]) => handler) }
 }
 
 interface Registration {
@@ -137,7 +169,8 @@ export function dispatchBatch<Tx>(
 	handler: Handler<OtherMessage[], Tx>,
 	eventTypes: readonly (string | EventChoice)[],
 	ignoreOtherTypes: boolean,
-): Dispatch<Tx> {
+): Dispatcher<Tx> {
+	refuseGenerator('the handler', handler)
 	if (!Array.isArray(eventTypes) || eventTypes.length === 0) {
 		throw new TypeError("eventTypes must list the types of the handler's events, such as ['placed']")
 	}
@@ -154,7 +187,7 @@ export function dispatchBatch<Tx>(
 		return handler(valid, tx, signal)
 	}
 
-	return (messages, onIgnored) => {
+	const dispatch: Dispatch<Tx> = (messages, onIgnored) => {
 		const known = messages.filter(message => registry.find(message))
 		const others = messages.filter(message => !registry.find(message))
 
@@ -165,4 +198,5 @@ export function dispatchBatch<Tx>(
 		known.forEach(checkPayload)
 		if (known.length > 0) return { messages: known, run: (tx, signal) => validateAndHandle(known, tx, signal) }
 	}
+	return { dispatch, registered: registry.toRegistered(() => handler) }
 }

@@ -22,6 +22,7 @@ export interface Setup {
 	traceDriver?: boolean
 	hooks?: boolean
 	parcels?: boolean
+	rival?: boolean
 	probes?: boolean
 	listEvents?: boolean
 	gates: string

@@ -16,7 +16,7 @@ interface Step {
 }
 
 interface Events {
-	run: { attempts: Step[][] }
+	run: { attempts: Step[][]; value?: unknown }
 }
 
 interface Context {
@@ -96,8 +96,8 @@ function derive({ text }: Step, { message, tx }: Context) {
 	})
 }
 
-function enqueue(tx: unknown, eventType: string, { aggregateId }: Context['message']) {
-	return outbox.enqueue(tx, { aggregateType: 'invoice', aggregateId, eventType, payload: {} })
+function enqueue(tx: unknown, eventType: string, { aggregateId }: Context['message'], payload = {}) {
+	return outbox.enqueue(tx, { aggregateType: 'invoice', aggregateId, eventType, payload })
 }
 
 function note(text: string, { eventId, attempt }: Context['message']): void {
@@ -156,6 +156,8 @@ const actions: Record<string, (step: Step, context: Context) => unknown> = {
 	rollback: (_, { tx }) => (client.rollback ? client.rollback(tx) : client.sql(tx, 'ROLLBACK')),
 	reconnect: (_, { tx }) => client.reconnect?.(tx),
 	enqueue: ({ text }, { tx, message }) => enqueue(tx, text, message),
+	echo: ({ text }, { tx, message }) => enqueue(tx, text, message, { value: message.payload.value }),
+	enqueue_nan: ({ text }, { tx, message }) => enqueue(tx, text, message, { value: NaN }),
 	enqueue_outside: ({ text }, { message }) => enqueue(client.root, text, message),
 	write_outside: ({ text }, { message }) => writeEffect(text, message, client.root),
 	read_outside: () => client.sql(client.root, 'SELECT count(*) FROM effects'),
@@ -222,8 +224,7 @@ const parcelSchema: library.StandardSchema<Events['run']> = {
 
 function work(queue: string): library.Worker {
 	const { concurrency, timeoutMs, pollMs, batchSize, lenient, parcels } = setup
-	const unwrapCloudEvents = lenient ? true : undefined
-	const options = { concurrency, leaseMs: 10_000, timeoutMs, pollIntervalMs: pollMs, unwrapCloudEvents }
+	const options = { concurrency, leaseMs: 10_000, timeoutMs, pollIntervalMs: pollMs }
 	const typed = outbox.withEvents<Events>()
 
 	if (batchSize) {
@@ -255,10 +256,19 @@ function probeOf(worker: library.Worker): () => void {
 	}
 }
 
+function startRival(): void {
+	try {
+		outbox.work(setup.queue, { other() {} }, { otherwise() {} })
+	} catch (error) {
+		print({ refused: (error as Error).message })
+	}
+}
+
 async function handleUntilStopped(): Promise<void> {
 	const workers = [setup.queue, setup.secondQueue ?? []].flat().map(work)
 	const probe = setup.probes ? probeOf(workers[0]!) : undefined
 
+	if (setup.rival) startRival()
 	if (probe) setInterval(probe, 50)
 	await once(process, 'SIGTERM')
 	await Promise.all(workers.map(worker => worker.stop({ abortAfterMs: 1000, rollBackAfterMs: 2000 })))

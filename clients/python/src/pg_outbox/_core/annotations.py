@@ -75,6 +75,15 @@ def fields_of(record: Any) -> tuple[dict[str, Any], frozenset[str]]:
     return {name: bare(hint) for name, hint in hints.items()}, frozenset(required)
 
 
+@cache
+def late_fields_of(record: Any) -> dict[str, Any]:
+    """Returns the types of a dataclass's fields that are no arguments of its constructor."""
+    if not dataclasses.is_dataclass(record):
+        return {}
+    hints = get_type_hints(record, include_extras=True)
+    return {field.name: hints[field.name] for field in dataclasses.fields(record) if not field.init}
+
+
 def _is_required(hint: Any, by_default: bool) -> bool:
     """Postponed annotations hide Required and NotRequired from a TypedDict's __required_keys__."""
     origin = get_origin(hint)

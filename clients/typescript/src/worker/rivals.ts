@@ -1,0 +1,36 @@
+// Refuses a second worker of a queue whose handlers differ, because each message goes to only one of them.
+import type { Registered } from '../executor/dispatch.js'
+
+export interface Rival {
+	/** Identifies its pool. */
+	client: object
+	registered: Registered
+	/** Its concurrency is 0 once it stops. */
+	worker: { readonly concurrency: number }
+}
+
+// An application can load this package twice, as a module and as CommonJS.
+const RIVALS = Symbol.for('pg-outbox-client.rivals')
+const rivalsOf = ((globalThis as { [RIVALS]?: Map<string, Rival[]> })[RIVALS] ??= new Map<string, Rival[]>())
+
+function runningOn(queue: string): Rival[] {
+	return rivalsOf.get(queue)?.filter(({ worker }) => worker.concurrency > 0) ?? []
+}
+
+/** Another pool may lead to another tenant's database, with functions of its own. So only its types must be equal. */
+function isReplica(rival: Rival, client: object, registered: Registered): boolean {
+	const isEqual = ([types, handler]: [string, unknown]) =>
+		rival.client === client ? rival.registered.get(types) === handler : rival.registered.has(types)
+
+	return rival.registered.size === registered.size && [...registered].every(isEqual)
+}
+
+export function checkRivals(queue: string, client: object, registered: Registered): void {
+	if (runningOn(queue).every(rival => isReplica(rival, client, registered))) return
+	throw new TypeError(`queue "${queue}" has a worker with other handlers, and each message goes to only one. ` +
+		'Pass all handlers to one call, or give each module its own queue.')
+}
+
+export function noteRival(queue: string, rival: Rival): void {
+	rivalsOf.set(queue, [...runningOn(queue), rival])
+}
