@@ -1,7 +1,7 @@
 /*
  * cli_database.c
  *	  Events of a replay from a database that has the extension, as any client
- *	  that may read outbox.events.
+ *	  whose role has outbox.grant_reader().
  *
  * No transaction stays open, so retention may remove events meanwhile. The events
  * are therefore counted first, in blocks of positions, and a block that comes with
@@ -22,7 +22,6 @@
 struct CliDatabase
 {
 	PGconn	   *connection;
-	bool		has_payloads;	/* the role may read outbox.sent_payloads */
 	PGresult   *blocks;			/* counted once, so that a source that is opened again is held against the same numbers */
 	PGresult   *routes;			/* holds the texts of the routes */
 };
@@ -157,21 +156,22 @@ cli_database_routes(CliDatabase *database, OutboxRouteList *routes, char error[O
 	" AND ($5::text IS NULL OR event_type = $5) AND ($6::text IS NULL OR aggregate_type = $6) AND ($7::text IS NULL OR aggregate_id = $7)"
 
 /* Columns as read_row() takes them. $8 says that a text is wanted in UTF-8, as the structured envelope has it. */
-#define READ_QUERY(kind, bytes, join) \
-	"SELECT position, event_id, aggregate_type, aggregate_id, event_type, subject, " kind ", coalesce(" \
-	"convert_to(payload_text, CASE WHEN $8 THEN 'UTF8' ELSE getdatabaseencoding() END), " bytes "), headers::text, " TIMES \
-	", content_type, dataschema, aggregate_version, " NOT_BEFORE " FROM outbox.events" join WANTED " ORDER BY position"
-
-static const char exact_query[] =
-	READ_QUERY("kind", "bytes", " JOIN (SELECT * FROM outbox.sent_payloads WHERE position BETWEEN $1 AND $2) p USING (position)");
-
-/* This is for a role that may read only outbox.events. */
-static const char jsonb_query[] = READ_QUERY("CASE WHEN payload IS NOT NULL THEN 'j' WHEN payload_text IS NOT NULL THEN 't' ELSE 'x' END",
-											 "convert_to(payload::text, 'UTF8'), payload_bytes", "");
+static const char read_query[] =
+	"SELECT position, event_id, aggregate_type, aggregate_id, event_type, subject, kind, coalesce("
+	"convert_to(payload_text, CASE WHEN $8 THEN 'UTF8' ELSE getdatabaseencoding() END), bytes), headers::text, " TIMES
+	", content_type, dataschema, aggregate_version, " NOT_BEFORE " FROM outbox.events"
+	" JOIN (SELECT * FROM outbox.sent_payloads WHERE position BETWEEN $1 AND $2) p USING (position)" WANTED " ORDER BY position";
 
 static const char blocks_query[] = "SELECT min(position), max(position), count(*) FROM outbox.events" WANTED " GROUP BY position / " BLOCK_TEXT " ORDER BY 1";
 
 static const char removed_query[] = "SELECT outbox.removed_between($1, $2, " FROM_TIME ", " TO_TIME ")";
+
+/* Has a row with the remedy if the role lacks a privilege that a replay needs. */
+static const char grant_query[] =
+	"SELECT format('SELECT outbox.grant_reader(%L);', current_user)"
+	" WHERE NOT (has_table_privilege('outbox.sent_payloads', 'SELECT')"
+	" AND has_function_privilege('outbox.removed_between'::regproc, 'EXECUTE')"
+	" AND has_function_privilege('outbox.check_log_replay'::regproc, 'EXECUTE'))";
 
 OutboxKnownRanges
 cli_database_ranges(CliDatabase *database)
@@ -231,7 +231,7 @@ read_batch(DatabaseSource *source)
 	if (last <= source->behind)
 		return true;
 	PQclear(source->batch);
-	source->batch = run_filtered(source, source->database->has_payloads ? exact_query : jsonb_query, 8, first, last);
+	source->batch = run_filtered(source, read_query, 8, first, last);
 	source->at = 0;
 	source->count = PQntuples(source->batch);
 	if (source->batch == NULL)
@@ -241,17 +241,26 @@ read_batch(DatabaseSource *source)
 						   expected - source->count, first, last);
 }
 
+/* Fails unless the database has the checks of a replay, and the role may call them and read the exact payloads. */
+static bool
+check_access(DatabaseSource *source)
+{
+	const char *grant;
+
+	if (cli_database_value(source->database, "SELECT 1 WHERE to_regproc('outbox.check_log_replay') IS NULL") != NULL)
+		return outbox_source_fail(&source->base, "the database's extension is older than this command; run ALTER EXTENSION outbox UPDATE there, as docs/upgrading.md says");
+	grant = cli_database_value(source->database, grant_query);
+	return grant == NULL ||
+		outbox_source_fail(&source->base, "this role may not check that the replay is whole and exact; as a superuser, run %s", grant);
+}
+
 /* Fails if the replay starts among events that were removed earlier. */
 static bool
 check_start(DatabaseSource *source, int64_t first)
 {
-	PGresult   *result;
-	bool		good;
+	PGresult   *result = run_filtered(source, removed_query, 4, first, source->filter->to_position);
+	bool		good = result != NULL && PQgetisnull(result, 0, 0);
 
-	if (cli_database_value(source->database, "SELECT 1 WHERE has_function_privilege('outbox.removed_between'::regproc, 'EXECUTE')") == NULL)
-		return outbox_source_fail(&source->base, "this role may not ask whether retention has removed wanted events; call outbox.grant_reader() for it");
-	result = run_filtered(source, removed_query, 4, first, source->filter->to_position);
-	good = result != NULL && PQgetisnull(result, 0, 0);
 	if (result != NULL && !good)
 		snprintf(source->base.error, sizeof(source->base.error), "%s; replay those from the archive, and the database with --from-position after them",
 				 PQgetvalue(result, 0, 0));
@@ -261,7 +270,7 @@ check_start(DatabaseSource *source, int64_t first)
 
 /* Fails if the database is a sidecar, and a takeover makes the replay incomplete or wrong. */
 static bool
-check_log_replay(DatabaseSource *source, int64_t first)
+check_takeovers(DatabaseSource *source, int64_t first)
 {
 	const OutboxReplayFilter *filter = source->filter;
 	char *subject = filter->subject != NULL ? PQescapeLiteral(source->database->connection, filter->subject, strlen(filter->subject)) : NULL;
@@ -284,26 +293,6 @@ check_log_replay(DatabaseSource *source, int64_t first)
 	return true;
 }
 
-/* A role or a database without outbox.check_log_replay() learns only whether other sidecars have worked in the range. */
-static bool
-check_takeovers(DatabaseSource *source, int64_t first)
-{
-	char		query[512];
-	PGresult   *result;
-
-	if (cli_database_value(source->database, "SELECT 1 WHERE has_function_privilege('outbox.check_log_replay'::regproc, 'EXECUTE')") != NULL)
-		return check_log_replay(source, first);
-	if (cli_database_value(source->database, "SELECT 1 WHERE has_function_privilege('outbox.check_takeovers'::regproc, 'EXECUTE')") == NULL)
-		return true;
-	snprintf(query, sizeof(query), "SELECT outbox.check_takeovers($1, $2, %s, %s, %s)", FROM_TIME, TO_TIME,
-			 outbox_replay_has_start(source->filter, source->behind) ? "true" : "false");
-	result = run_filtered(source, query, 4, first, source->filter->to_position);
-	if (result == NULL)
-		return false;
-	PQclear(result);
-	return true;
-}
-
 static bool
 count_blocks(DatabaseSource *source)
 {
@@ -311,11 +300,8 @@ count_blocks(DatabaseSource *source)
 	int64_t		first = source->behind < filter->from_position ? filter->from_position : source->behind + (source->behind < INT64_MAX);
 
 	source->database->blocks = run_filtered(source, blocks_query, 7, first, filter->to_position);
-	source->database->has_payloads = cli_database_value(source->database, "SELECT 1 WHERE has_table_privilege('outbox.sent_payloads', 'SELECT')") != NULL;
-	if (PQntuples(source->database->blocks) > 0 && !source->database->has_payloads)
-		fprintf(stderr, "outbox-replay: warning: the keys of captured rows may change their order. Use a role with outbox.grant_reader()\n");
-	return source->database->blocks != NULL && (!outbox_replay_has_start(filter, source->behind) || check_start(source, first)) &&
-		check_takeovers(source, first);
+	return source->database->blocks != NULL && check_access(source) &&
+		(!outbox_replay_has_start(filter, source->behind) || check_start(source, first)) && check_takeovers(source, first);
 }
 
 static char *

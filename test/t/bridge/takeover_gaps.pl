@@ -26,6 +26,13 @@ sub messages { return ($_[0]->psql('postgres', "SELECT outbox.$_[1]"))[2] }
 sub state_of { return (sqlstates($_[0], 'postgres', "SELECT outbox.$_[1]"))[0][0] }
 sub publish { put($source, 1, $_) foreach @_; return wait_finished($source) || die 'not published' }
 
+# Returns the exit code of outbox-replay, and what it says.
+sub run_replay
+{
+	IPC::Run::run([ 'outbox-replay', @_ ], '&>', \my $output);
+	return ($? >> 8) . " $output";
+}
+
 bridge_to($first, 'postgres', $source);
 publish('a');
 $first->restart;
@@ -54,6 +61,14 @@ is(state_of($second, "replay($target, $_)"), 'P0002', "it refuses a replay with 
   foreach 'to_position => 9e18::bigint', 'from_position => 1';
 command_fails_like([ 'outbox-replay', '--from-database', $second->connstr('postgres') ], qr/other sidecars/,
 	'and so does outbox-replay');
+
+my @as_clerk = ('--from-database', $second->connstr('postgres') . ' user=Clerk');
+
+on($second, 'CREATE ROLE "Clerk" LOGIN IN ROLE pg_read_all_data');
+my ($grant) = run_replay(@as_clerk) =~ /^2 .*(SELECT outbox\.grant_reader.*;)/;
+
+ok($grant, 'a role that may read the events, but not ask about takeovers, is refused') and on($second, $grant);
+like(run_replay(@as_clerk), qr/^2 .*other sidecars/s, 'after the remedy, it learns of the takeover');
 
 my ($own) = messages($second, 'verify()') =~ /(from_position => \d+)/ or die 'no hint';
 is(state_of($second, "replay($target, to_position => 9e18::bigint, $own)"), '00000', 'it replays its own positions');
@@ -90,13 +105,6 @@ my $clickhouse = OutboxClickhouse::find() && OutboxClickhouse->start;
 my %directory = map { $_->name => archive_directory() } $first, $second;
 my %position = map { attribute($_, 'type') => 0 + attribute($_, 'sequence') } $nats->dump('OUTBOX');
 my $streams = 0;
-
-# Returns the exit code of outbox-replay, and what it says.
-sub run_replay
-{
-	IPC::Run::run([ 'outbox-replay', @_ ], '&>', \my $output);
-	return ($? >> 8) . " $output";
-}
 
 # Follows the remedy: replays each turn of these archives, in the order of their positions. Returns the events' types.
 sub replay_turns

@@ -55,6 +55,9 @@ my ($reader, $by_hand) = map { $node->connstr($db) . " user=$_" } qw(reader by_h
 # --------------------------------------------------------------- without routes
 
 publish_all_types();
+like(replay_command('--from-database', $by_hand), qr/^2: .*grant_reader/,
+	'a role that may not read the exact payloads is refused');
+sql('GRANT SELECT ON outbox.sent_payloads TO by_hand');
 like(replay_command('--from-database', $by_hand), qr/^0: .*^all +6 /ms, 'without routes, a role needs no right to read them');
 is(purge_all($node, $db), 'removed|6|0|', 'a range is archived');
 is_deeply([ map { exists $_->{stream} ? 1 : 0 } archived_events($directory) ], [ (0) x 6 ], 'its lines have only the keys of version 1.0.0');
