@@ -94,8 +94,9 @@ sub command_refuses_parts
 {
 	my ($name, @from) = @_;
 
-	command_checks_all([ 'outbox-replay', @from, '--event-type', 'paid' ], 2, [qr/\A\z/], [qr/ce-sequence/],
-		"outbox-replay refuses such a part of $name");
+	command_checks_all([ 'outbox-replay', @from, @$_ ], 2, [qr/\A\z/], [qr/ce-sequence/],
+		"outbox-replay refuses such a part of $name: @$_")
+	  foreach [qw(--event-type paid)], [qw(--topic outbox.order.*.paid)], [qw(--topic paid)];
 	command_checks_all([ 'outbox-replay', @from, '--event-type', 'shipped' ], 0, [qr/^all +1 /m], [], 'a harmless part');
 	command_checks_all([ 'outbox-replay', @from ], 0, [qr/^all +5 /m], [], 'the whole');
 	return;
