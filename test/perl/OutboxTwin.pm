@@ -25,7 +25,7 @@ use Test::More;
 our @EXPORT = qw(start_sides end_sides seeds mask lines rows_of columns_of verdicts message_item without_context
   differences wrong_keys spoiled_keys is_alike);
 
-my (@sides, %needed);
+my (@sides, %times_met, %is_compared);
 
 # ----------------------------------------------------------------------- sides
 
@@ -51,9 +51,14 @@ sub start_sides
 	return @sides;
 }
 
+# An entry of the list that no history meets may have outlived its difference. Other seeds need not meet each.
 sub end_sides
 {
-	note("listed, and met $needed{$_} times: $_") foreach sort keys %needed;
+	my @entries = grep { $is_compared{ $_->{part} } } @OutboxDifferences::LIST;
+
+	is(join("\n", map { "$_->{topic}: $_->{changelog}" } grep { !$times_met{$_} } @entries), '',
+		'each listed difference is met')
+	  if !any { defined $ENV{"TWIN_$_"} } qw(SEED SCALE RELEASE);
 	check_no_crash($_->{node}) foreach @sides;
 	return;
 }
@@ -205,12 +210,12 @@ sub _is_listed
 	{
 		my $before = _joined($old, $new);
 
-		$_->{listed} //= $entry->{changelog} foreach $entry->{apply}->($old, $new, $facts);
-		$needed{ $entry->{changelog} }++ if _joined($old, $new) ne $before;
+		$_->{listed} //= $entry foreach $entry->{apply}->($old, $new, $facts);
+		$times_met{$entry}++ if _joined($old, $new) ne $before;
 	}
 	my $left_out = _left_out($old, $new) or return 0;
 
-	$needed{$_}++ foreach uniq map { $_->{listed} } @$left_out;
+	$times_met{$_}++ foreach map { $_->{listed} } @$left_out;
 	return 1;
 }
 
@@ -220,6 +225,7 @@ sub differences
 	my ($part, $of_release, $of_checkout, $facts) = @_;
 	my @differences;
 
+	$is_compared{$part} = 1;
 	foreach my $topic (uniq sort(keys %$of_release, keys %$of_checkout))
 	{
 		my ($old, $new) = map { [ map { +{%$_} } @{ $_->{$topic} // [] } ] } $of_release, $of_checkout;

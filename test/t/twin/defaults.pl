@@ -4,18 +4,27 @@
 use strict;
 use warnings;
 
+use List::Util qw(pairs);
 use OutboxTest;
 use OutboxTwin;
+use OutboxTwinAnswers;
 use Test::More;
 
-my @sides = start_sides();
+my @sides = start_sides(extra => 'outbox.max_open_aggregates = 1000');
 
 my $handler = q{CREATE FUNCTION handle(outbox.message) RETURNS void LANGUAGE sql AS ''};
 my $captured = q{CREATE TABLE t (id serial PRIMARY KEY, state text); SELECT FROM outbox.capture('t')};
-my @histories = (
-	'one id for three events' => q{
-		SELECT count(outbox.enqueue('a', i, 'e', '{}', event_id => md5('id')::uuid, on_conflict => 'return'))
-		FROM generate_series(1, 3) i},
+my $envelopes = q{
+	CREATE TABLE wolverine (id uuid PRIMARY KEY, destination text, body bytea, message_type text);
+	CREATE TABLE masstransit ("SequenceNumber" bigint PRIMARY KEY, "EnqueueTime" timestamptz, "SentTime" timestamptz,
+		"InboxMessageId" uuid, "OutboxId" uuid, "MessageId" uuid, "ContentType" text, "MessageType" text, "Body" text)};
+my $reused_id = q{
+	SELECT count(outbox.enqueue('a', i, 'e', '{}', event_id => md5('id')::uuid, on_conflict => 'return'))
+	FROM generate_series(1, 3) i};
+my $move = q{RESET ROLE; ALTER SCHEMA outbox RENAME TO outbox_kit; CREATE EXTENSION outbox};
+
+my @with_extension = (
+	'one id for three events' => $reused_id,
 	'one id for one event' => q{
 		SELECT count(outbox.enqueue('a', 1, 'e', '{}', event_id => md5('same')::uuid, on_conflict => 'return'))
 		FROM generate_series(1, 3)},
@@ -30,24 +39,67 @@ my @histories = (
 	'the policy of a subscription' => qq{
 		$handler; SELECT FROM outbox.subscribe('S', 'd', 'handle'); SELECT poison_policy FROM outbox.subscriptions},
 	'a percent sign' => q{SELECT FROM outbox.subscribe_queue('S', 'tax20%')},
+	'a percent sign in a route' => q{SELECT FROM outbox.route('tax', 'TAX20%', 'tax.{event_type}')},
 	'a forgotten filter' => qq{
 		$handler; SELECT FROM outbox.subscribe('S', 'd', 'handle', subject => 'a.b');
-		SELECT FROM outbox.subscribe('S', 'd', 'handle')});
+		SELECT FROM outbox.subscribe('S', 'd', 'handle')},
+	'a route that overtakes' => qq{
+		$handler; SELECT FROM outbox.subscribe('OUTBOX', 'd', 'handle'); SELECT FROM outbox.enqueue('a', 1, 'e', '{}');
+		SELECT FROM outbox.route('a', 'A')},
+	'a dropped column of a condition' => q{
+		CREATE TABLE t (id int PRIMARY KEY, state text);
+		SELECT FROM outbox.capture('t', insert_event => 'new', condition => 'NEW.state IS NULL');
+		ALTER TABLE t DROP state CASCADE},
+	'a condition on a column that the event lacks' => q{
+		CREATE TABLE t (id int PRIMARY KEY, state text);
+		SELECT FROM outbox.capture('t', update_event => 'e', condition => 'NEW.state IS NULL', columns => '{id}')},
+	'a projection without room for its locks' => q{
+		CREATE TABLE t (id int PRIMARY KEY);
+		CREATE FUNCTION project(text, t, t) RETURNS jsonb LANGUAGE plpgsql
+			AS 'BEGIN PERFORM FROM public.t LIMIT 1; RETURN NULL; END';
+		SELECT FROM outbox.capture('t', projection => 'project'); INSERT INTO t SELECT generate_series(1, 900)},
+	'new aggregate ids without an index' => q{
+		CREATE TABLE t AS SELECT generate_series(1, 5000) id;
+		SELECT FROM outbox.capture('t', 't', '{id}'); UPDATE t SET id = id + 1 WHERE id > 4100},
+	'a dropped adopted table' => qq{
+		$envelopes; SELECT FROM outbox.adopt('wolverine', 'wolverine', condition => 'true'); DROP TABLE wolverine},
+	'all of Wolverine' => "$envelopes; SELECT FROM outbox.adopt('wolverine', 'wolverine')",
+	'all of MassTransit' => "$envelopes; SELECT FROM outbox.adopt('masstransit', 'masstransit')");
 
-# The rows of a history, and the SQLSTATE that ends it. Its transaction is rolled back.
-sub answer
+my @with_kit = (
+	'the kit: one id for three events' => $reused_id,
+	'the kit: lastval' => qq{
+		$captured; GRANT ALL ON t, t_id_seq TO app; SET ROLE app;
+		INSERT INTO t VALUES (-nextval('t_id_seq')); SELECT lastval() > 0},
+	q{the kit: its owner's lastval} => qq{
+		$captured; SELECT FROM setval('t_id_seq', 1000); INSERT INTO t DEFAULT VALUES; SELECT lastval() = 1001},
+	'the kit: a renamed key' => "$captured; ALTER TABLE t RENAME id TO n; INSERT INTO t DEFAULT VALUES",
+	'the kit: a warning on drift' => q{
+		CREATE TABLE t (id int PRIMARY KEY); SELECT FROM outbox.capture('t', on_drift => 'warning')},
+	'the kit: an id that can be null' => q{
+		CREATE TABLE t (id int UNIQUE); SELECT FROM outbox.capture('t', aggregate_id => '{id}')},
+	'the kit: a move without the step for events' => qq{
+		SELECT FROM outbox.enqueue('a', 1, 'e', '{}'); $move;
+		SELECT FROM outbox_kit.source_move_captures(); SELECT count(*) FROM outbox.events},
+	'the kit: a move behind a newer event' => qq{
+		SELECT FROM outbox.enqueue('a', 1, 'e', '{}'); $move;
+		SELECT FROM outbox.enqueue('a', 1, 'newer', '{}'); SELECT FROM outbox_kit.source_move_events()});
+
+# Takes pairs of a name and its statements.
+sub compare
 {
-	my ($side, $history) = @_;
-	my (undef, $out, $error) =
-	  $side->{node}->psql('postgres', "\\set VERBOSITY sqlstate\nBEGIN; $history; ROLLBACK;");
+	my ($answer_to, @histories) = @_;
 
-	return { text => join(' ', split(' ', $out), $error =~ /ERROR: +(\w{5})/ ? "error $1" : 'done') };
+	foreach my $history (pairs @histories)
+	{
+		compare_answers('defaults', \@sides, $history->key => sub { $answer_to->(@_, $history->value) });
+	}
+	return;
 }
 
-while (my ($name, $history) = splice(@histories, 0, 2))
-{
-	is_alike($name, [ differences('defaults', (map { +{ $name => [ answer($_, $history) ] } } @sides), {}) ], $history);
-}
+add_kit($_) foreach @sides;
+compare(\&answer_to, @with_extension);
+compare(\&kit_answer_to, @with_kit);
 
 end_sides();
 done_testing();

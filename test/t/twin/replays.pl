@@ -6,6 +6,7 @@
 use strict;
 use warnings;
 
+use List::Util qw(any first);
 use OutboxClickhouse;
 use OutboxReplayCases;
 use OutboxTest;
@@ -84,6 +85,18 @@ sub view_of_verdicts
 	return \%view;
 }
 
+# Few drawn requests have an end that the archive has not reached, so each history also gets this one.
+sub late_end
+{
+	my ($history, $stream) = @_;
+	my $db = first { any { $_->{place} eq 'archive' } @{ $_->{events} } } @{ $history->{databases} };
+
+	return {
+		db => $db // $history->{databases}[0], by => 'command', source => 'archive', address => $history->{directory},
+		filter => { to_position => 2**48 }, ends_after_archive => defined $db,
+		stream => $stream, prefix => $stream, text => '', undo => sub { } };
+}
+
 # Returns a record for the history, one for each of its replays, and one for the verdicts that they leave.
 sub play
 {
@@ -96,9 +109,9 @@ sub play
 	my @records = { name => "history $seed", view => view_of_history($side, $history), text => $history->{text} };
 	my $replays = '';
 
-	foreach my $stream (map { "r${seed}_$_" } 1 .. ($history->{is_volatile} ? 6 : 22))
+	foreach my $stream (map { "r${seed}_$_" } 1 .. ($history->{is_volatile} ? 6 : 22), 'late')
 	{
-		my $case = draw_replay($history, $stream);
+		my $case = $stream =~ /late/ ? late_end($history, $stream) : draw_replay($history, $stream);
 		my $view = view_of_replay($side, $case, run_replay($case));
 		my $text = "\\c $case->{db}{name}\n$case->{text}" . ($case->{damage} ? "-- $case->{damage}\n" : '')
 		  . ($case->{by} eq 'sql' ? "$case->{call};\n" : "\\! $case->{call}\n");
