@@ -107,6 +107,14 @@ def test_a_test_sees_each_kind_of_payload_and_schedule():
     assert (third.payload, third.not_before, third.headers) == (b"\x00\xff", None, {})
 
 
+def test_a_test_sees_no_event_of_another_session():
+    with psycopg.connect() as connection, connection.transaction(force_rollback=True):
+        event_id = enqueue(connection, "order", 1, "placed", {})
+        with psycopg.connect() as other:
+            enqueue(other, "order", 2, "placed", {})
+        assert [event.id for event in enqueued_events(connection)] == [event_id]
+
+
 def test_events_are_not_listed_outside_a_transaction(django_db_blocker):
     engine = create_engine("postgresql+psycopg://")
     with psycopg.connect() as connection, Session(engine) as session, django_db_blocker.unblock():

@@ -7,7 +7,7 @@ import { Outbox, withSchema, type Message } from 'pg-outbox-client'
 import { pgAdapter } from 'pg-outbox-client/pg'
 import { z } from 'zod'
 import { onPg, onPool } from './client.ts'
-import { extensionUrl, Fixture, until } from './fixture.ts'
+import { changeUrl, extensionUrl, Fixture, until } from './fixture.ts'
 
 const ID = '1541815603606036481'
 
@@ -70,6 +70,19 @@ describe('a payload', () => {
 		assert.deepEqual(await f.enqueued('payload'), [])
 		await enqueue([String(2 ** 53), Object.fromEntries(new Map([[1, 2]])), Array.from(new Set([1]))])
 		assert.deepEqual(await f.enqueued('payload'), [{ value: ['9007199254740992', { 1: 2 }, [1]] }])
+	})
+})
+
+describe("a test's list of events", () => {
+	it('has exact numbers, and no event of another session', async t => {
+		const f = await Fixture.begin(t, changeUrl(extensionUrl, { username: 'postgres' }), onPg)
+
+		await f.client.transaction(async tx => {
+			assert.deepEqual(await f.outbox.enqueuedEvents(tx), [])
+			await f.send(tx, `SELECT outbox.enqueue('${f.queue}', 'own', 'placed', '[${ID}]'::jsonb)`)
+			await f.sql("SELECT outbox.enqueue($1, 'other', 'placed', '{}'::jsonb)", f.queue)
+			assert.deepEqual((await f.outbox.enqueuedEvents(tx)).map(event => event.payload), [[ID]])
+		})
 	})
 })
 

@@ -1,6 +1,5 @@
 """Lists the events of a test's transaction."""
 
-import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -8,7 +7,8 @@ from typing import Any, NoReturn
 from uuid import UUID
 
 from . import sql
-from .errors import OutsideTransaction
+from .errors import INSUFFICIENT_PRIVILEGE, OutsideTransaction, sqlstate_of
+from .numbers import parse_plain
 
 _ENDLESS = {"Infinity": datetime.max.replace(tzinfo=UTC), "-Infinity": datetime.min.replace(tzinfo=UTC)}
 
@@ -40,9 +40,14 @@ async def list_enqueued(
     """It refuses where the list would be empty although there are events."""
     if not is_in_transaction:
         refuse_listing()
-    if not (await fetch(sql.MAY_READ_EVENTS))[0][0]:
-        raise RuntimeError("this role may not list events: call outbox.grant_reader() for it in the test database")
-    return [_event_of(json.loads(text)) for (text,) in await fetch(sql.ENQUEUED_EVENTS)]
+    try:
+        rows = await fetch(sql.ENQUEUED_EVENTS)
+    except Exception as error:
+        if sqlstate_of(error) != INSUFFICIENT_PRIVILEGE:
+            raise
+        remedy = "call outbox.grant_reader() for it in the test database"
+        raise RuntimeError(f"this role may not list events: {remedy}") from error
+    return [_event_of(parse_plain(text)) for (text,) in rows]
 
 
 def _event_of(row: dict[str, Any]) -> EnqueuedEvent:
@@ -60,5 +65,5 @@ def _event_of(row: dict[str, Any]) -> EnqueuedEvent:
         aggregate_version=row["aggregate_version"],
         subject=row["subject"],
         headers=row["headers"] or {},
-        not_before=None if seconds is None else _ENDLESS.get(seconds) or datetime.fromtimestamp(seconds, UTC),
+        not_before=None if seconds is None else _ENDLESS.get(seconds) or datetime.fromtimestamp(float(seconds), UTC),
     )

@@ -133,15 +133,11 @@ BACKEND_PID = Statement("SELECT pg_backend_pid()")
 
 ALLOW_TESTING = Statement("SET LOCAL outbox.queue_testing = on")
 
-MAY_READ_EVENTS = Statement("SELECT has_table_privilege('outbox.events', 'SELECT')")
 ENQUEUED_EVENTS = Statement("""
     SELECT to_json(e)::text
-    FROM (SELECT position, event_id, event_type, aggregate_type, aggregate_id, aggregate_version, subject, headers,
-              payload, payload_text, encode(payload_bytes, 'hex') AS payload_hex,
-              extract(epoch FROM not_before) AS not_before
-          FROM outbox.events
-          WHERE created_at >= transaction_timestamp()) AS e
-    ORDER BY e.position""")
+    FROM (SELECT event_id, event_type, aggregate_type, aggregate_id, aggregate_version, subject, headers, payload,
+              payload_text, encode(payload_bytes, 'hex') AS payload_hex, extract(epoch FROM not_before) AS not_before
+          FROM outbox.enqueued_events()) AS e""")
 
 
 def is_write(sql: str) -> bool:
