@@ -146,7 +146,8 @@ sub as_application
 # Writes the page's files into a new project.
 sub open_page
 {
-	@blocks = map { $_->{text} } @_;
+	# This is the step that docs/upgrading.md has for the hooks of the last release.
+	@blocks = map { $_->{text} =~ s/\(include_commit=True\)//r } @_;
 	$project = PostgreSQL::Test::Utils::tempdir('project');
 	my %all = (%files, 'shop/__init__.py' => '', map { /\A# (\S+\.py)\n/ ? ($1 => $_) : () } @blocks);
 

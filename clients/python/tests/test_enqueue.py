@@ -1,17 +1,20 @@
 """enqueue() passes all its options, and belongs to the caller's transaction."""
 
 import os
+from contextlib import ExitStack
 from datetime import UTC, datetime
+from functools import partial
 from uuid import uuid4
 
 import psycopg
 import pytest
-from sqlalchemy import create_engine
+from django.db import connections
+from sqlalchemy import NullPool, create_engine
 from sqlalchemy.orm import Session
 
 import pg_outbox.django
 import pg_outbox.sqlalchemy
-from pg_outbox import OutsideTransaction, outside
+from pg_outbox import OutsideTransaction, outside, outside_transaction
 from pg_outbox.psycopg import aenqueue, enqueue, enqueued_events
 
 
@@ -49,12 +52,34 @@ def test_a_rollback_takes_the_event_along():
         assert not stored(connection, event_id)
 
 
-def test_an_event_without_a_transaction_needs_outside():
+@pytest.mark.parametrize("meant", [outside_transaction, outside])
+def test_an_event_without_a_transaction_must_be_meant(meant):
     with psycopg.connect(autocommit=True) as connection:
         with pytest.raises(OutsideTransaction):
             enqueue(connection, "order", 7, "placed", {})
-        with outside():
+        with meant():
             assert stored(connection, enqueue(connection, "order", 7, "placed", {}))
+
+
+@pytest.mark.parametrize("client", ["django", "psycopg", "psycopg2"])
+def test_in_autocommit_mode_an_event_needs_a_begin(shop, django_db_blocker, client):
+    with ExitStack() as stack:
+        if client == "django":
+            stack.enter_context(django_db_blocker.unblock())
+            send, add = stack.enter_context(connections["default"].cursor()).execute, pg_outbox.django.enqueue
+        else:
+            engine = create_engine(f"postgresql+{client}://", isolation_level="AUTOCOMMIT", poolclass=NullPool)
+            connection = stack.enter_context(engine.connect())
+            send, add = connection.exec_driver_sql, partial(pg_outbox.sqlalchemy.enqueue, connection)
+        with pytest.raises(OutsideTransaction):
+            add("order", 7, "placed", {})
+        for end, count in ("ROLLBACK", 0), ("COMMIT", 1):
+            send("BEGIN")
+            try:
+                event_id = add("order", 7, "placed", {})
+            finally:
+                send(end)
+            assert len(stored(shop.connection, event_id)) == count
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The hooks of docs/python.md work as printed."""
+"""The hooks and handlers of docs/python.md work as printed."""
 
 import os
 import re
@@ -9,6 +9,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from django.db import connections, transaction
+from django_models import Effect as DjangoEffect
 from sqlalchemy import create_engine
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
@@ -84,6 +85,18 @@ def test_a_handler_and_its_callback_have_the_tenant_of_their_event(shop, monkeyp
     with django_db_blocker.unblock():
         shop.work(billing)
     assert seen == ["acme", "acme", "globex", "globex"]
+
+
+def test_a_meant_write_outlasts_its_failed_attempt(shop, other_database, django_db_blocker):
+    """The name Invoice is missing, so the handler fails after its write."""
+    billing = Queue(shop.queue)
+    code = printed("outside_transaction").replace('"audit"', '"other"').replace('"disputed"', '"placed"')
+    exec(code, {"billing": billing, "Review": DjangoEffect})
+    shop.put("1")
+    with django_db_blocker.unblock():
+        shop.work(billing)
+    assert "Invoice" in shop.errors()["1"]
+    assert other_database.execute("TABLE effects").fetchall() == [("attempt 1",)]
 
 
 def test_a_hook_gives_the_session_the_schema_of_its_event(shop):

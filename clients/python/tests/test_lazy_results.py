@@ -1,11 +1,13 @@
 """A handler that returns its work, instead of doing it, must not consume its event."""
 
+from concurrent.futures import Future
 from contextlib import ExitStack, closing
+from functools import partial
 from unittest.mock import patch
 
 import pytest
 from django_models import Effect as DjangoEffect
-from sqlalchemy import create_engine, delete, insert, select, text
+from sqlalchemy import create_engine, delete, func, insert, select, text
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 from sqlalchemy_models import Effect
@@ -35,13 +37,20 @@ def test_a_statement_of_sqlalchemy(shop):
         "insert": lambda session: insert(Effect).values(name="insert"),
         "list": lambda session: [delete(Effect)],
         "map": lambda session: map(session.add, [Effect(name="map")]),
+        "function": lambda session: lambda: session.add(Effect(name="function")),
+        "future": lambda session: Future(),
+        "method": lambda session: session.flush,
+        "partial": lambda session: partial(session.add, Effect(name="partial")),
+        "select": lambda session: select(func.pg_notify("channel", "select")),
+        "with": lambda session: text("WITH added AS (INSERT INTO effects VALUES ('with')) SELECT"),
         "text": lambda session: text("INSERT INTO effects VALUES ('text')"),
     }
-    executed = insert(Effect).values(name="executed")
+    executed, read = insert(Effect).values(name="executed"), select(Effect)
     sound = {
         "executed": lambda session: (session.execute(executed), executed),
         "result": lambda session: [session.execute(insert(Effect).values(name="result"))],
-        "select": lambda session: (session.add(Effect(name="select")), select(Effect), session.query(Effect)),
+        "query": lambda session: (session.add(Effect(name="query")), session.query(Effect)),
+        "read": lambda session: (session.add(Effect(name="read")), session.scalars(read), read),
     }
     queue.on("placed")(lambda event, session: (lazy | sound)[event.aggregate_id](session))
     check(shop, queue, lazy, sound)
@@ -93,7 +102,11 @@ def test_the_calls_of_django(shop, django_db_blocker, unawaited):
     """A QuerySet only reads, so no write is lost with it."""
     queue, effects = django.Queue(shop.queue), DjangoEffect.objects
     lazy = {"async": lambda: unawaited(effects.acreate()), "list": lambda: [unawaited(effects.acreate())]}
+    lazy["raw"] = lambda: effects.raw("INSERT INTO effects VALUES ('raw') RETURNING name")
+    lazy["save"] = lambda: DjangoEffect(name="save").save
+    read = effects.raw("INSERT INTO effects VALUES ('read') RETURNING name")
     sound = {"QuerySet": lambda: effects.filter(pk=effects.create(name="QuerySet").pk)}
+    sound["read"] = lambda: (list(read), read)
     queue.on("placed")(lambda event: (lazy | sound)[event.aggregate_id]())
     with django_db_blocker.unblock():
         check(shop, queue, lazy, sound)

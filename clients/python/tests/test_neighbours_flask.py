@@ -4,11 +4,11 @@ import asyncio
 import threading
 
 import pytest
-from flask import Flask
+from flask import Flask, abort
 from flask_sqlalchemy import SQLAlchemy
 from flask_sqlalchemy.track_modifications import models_committed
 
-from pg_outbox import Worker
+from pg_outbox import OutsideTransaction, Worker
 from pg_outbox.sqlalchemy import Queue, enqueue
 
 db = SQLAlchemy()
@@ -138,10 +138,22 @@ def test_deliver_stays_in_the_transaction_of_the_test(shop, app, queue):
     assert shop.effects() == []
 
 
-def test_the_end_of_a_request_names_an_event_that_it_drops(shop, app, caplog):
+def test_a_request_that_enqueues_after_its_last_commit_fails(shop, app):
     @app.post("/")
     def place():
         save("a")
         return str(enqueue(db.session, "order", 1, "placed", {}))
 
-    assert app.test_client().post("/").text in caplog.text
+    with pytest.raises(OutsideTransaction, match="before the commit"):
+        app.test_client().post("/")
+
+
+def test_a_request_that_aborts_drops_its_change_and_its_event(shop, app):
+    @app.post("/")
+    def place():
+        save("a")
+        db.session.add(Effect(name="b"))
+        enqueue(db.session, "order", 1, "placed", {})
+        abort(404)
+
+    assert (app.test_client().post("/").status_code, shop.effects()) == (404, ["a"])

@@ -6,7 +6,8 @@ from uuid import UUID
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
 from ._adapters.detect import driver_of
-from ._adapters.django import DjangoTransaction
+from ._adapters.django import OWN_CONNECTION, DjangoTransaction, commits_itself
+from ._adapters.second_connection import refuse_second_connection
 from ._core import sql
 from ._core.enqueued import EnqueuedEvent, list_enqueued
 from ._core.scope import refuse_event
@@ -32,11 +33,13 @@ def enqueue(
 ) -> UUID:
     """Adds an event to the transaction of the surrounding atomic(), and returns its id."""
     statement = sql.enqueue(aggregate_type, aggregate_id, event_type, payload, options)
+    wrapper = connections[using]
+    refuse_second_connection(wrapper.connection, OWN_CONNECTION)
     # The blocks of a TestCase must not hide a missing one.
-    blocks = connections[using].atomic_blocks
-    if transaction.get_autocommit(using) or (blocks and all(block._from_testcase for block in blocks)):
+    blocks = wrapper.atomic_blocks
+    if commits_itself(wrapper) or (blocks and all(block._from_testcase for block in blocks)):
         refuse_event("call it inside transaction.atomic()")
-    with connections[using].cursor() as cursor:
+    with wrapper.cursor() as cursor:
         cursor.execute(statement.with_placeholders("%s"), statement.values)
         return UUID(cursor.fetchone()[0])
 

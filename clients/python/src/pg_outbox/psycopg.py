@@ -7,6 +7,7 @@ from uuid import UUID
 from psycopg import AsyncConnection, Connection
 
 from ._adapters.psycopg import AsyncPsycopg, Psycopg
+from ._adapters.second_connection import OWN_HANDLE, refuse_second_connection
 from ._core import sql
 from ._core.enqueued import EnqueuedEvent, list_enqueued
 from ._core.scope import refuse_event
@@ -51,6 +52,7 @@ async def aenqueue(
 
 
 async def _enqueue(driver: Driver, statement: sql.Statement) -> UUID:
+    refuse_second_connection(driver.connection, OWN_HANDLE)
     if driver.connection.autocommit and not driver.is_in_transaction():
         refuse_event("call it inside connection.transaction()")
     return UUID((await driver.fetch(statement))[0][0])

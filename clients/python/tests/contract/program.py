@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 import hooks
 import signals
-from steps import Script, Step, finish, run_async, run_blocking
+from steps import Script, Step, finish, run_async, run_blocking, start_web_server
 
 from pg_outbox import Event, Worker
 
@@ -130,6 +130,7 @@ async def serve(workers: list[Worker], probes: Probes | None) -> None:
                 await work_as_rival(worker.queue.name, stop)
             await stop.wait()
 
+    start_web_server()
     if probes:
         probes.keep_asking()
     await asyncio.gather(*map(work, workers))

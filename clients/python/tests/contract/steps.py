@@ -11,16 +11,18 @@ from collections.abc import Coroutine
 from concurrent import futures
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 from signals import emit
 
+import pg_outbox
 from pg_outbox import Event, Park, RetryAfter, Snooze, cancelled
 
 INSERT = "INSERT INTO effects (queue, aggregate, event, attempt, name) VALUES ({})"
+COUNT = "SELECT count(*) FROM effects"
 OPTIONS_OF_DERIVED = {
     "on_conflict": "return",
     "not_before": datetime(2100, 1, 1, tzinfo=UTC),
@@ -100,6 +102,9 @@ class Threads:
         for branch in futures.as_completed(branches):
             branch.result()
 
+    async def request(self, steps: Coroutine[Any, Any, None]) -> None:
+        thread_of_requests.submit(finish, steps).result()
+
 
 class Tasks:
     sleep = staticmethod(asyncio.sleep)
@@ -120,9 +125,28 @@ class Tasks:
     async def gather(self, branches: list[asyncio.Task[None]]) -> None:
         await asyncio.gather(*branches)
 
+    async def request(self, steps: Coroutine[Any, Any, None]) -> None:
+        accepted = asyncio.get_running_loop().create_future()
+        requests.put_nowait((steps, accepted))
+        await (await accepted)
+
 
 # The event loop keeps only weak references to its tasks.
 running: set[asyncio.Task[None]] = set()
+thread_of_requests = futures.ThreadPoolExecutor(1)
+requests: asyncio.Queue[tuple[Coroutine[Any, Any, None], asyncio.Future[asyncio.Task[None]]]] = asyncio.Queue()
+
+
+def start_web_server() -> None:
+    """Starts the thread and the task that run the step "request". Call it before a worker starts."""
+
+    async def accept() -> None:
+        while True:
+            steps, accepted = await requests.get()
+            accepted.set_result(asyncio.create_task(steps))
+
+    thread_of_requests.submit(int)
+    Tasks().start(accept())
 
 
 @dataclass
@@ -138,11 +162,11 @@ class Run:
 
     async def one(self, step: Step) -> None:
         match step.do:
-            case "write" | "add":
+            case "write" | "add" | "write_outside":
                 await getattr(self.client, step.do)(self.row(step.text))
             case "sql":
                 await self.client.sql(step.text)
-            case "commit" | "rollback" | "reconnect":
+            case "commit" | "rollback" | "reconnect" | "read_outside":
                 await getattr(self.client, step.do)()
             case "repository":
                 await self.client.repository(lambda: self.all_of(step.steps))
@@ -151,6 +175,11 @@ class Run:
             case "echo" | "enqueue_nan":
                 value = self.event.payload.value if step.do == "echo" else math.nan
                 await self.client.enqueue("invoice", self.event.aggregate_id, step.text, {"value": value})
+            case "meant":
+                with pg_outbox.outside_transaction():
+                    await self.all_of(step.steps)
+            case "request":
+                await self.branches.request(self.in_request(step.steps))
             case "derive":
                 options = OPTIONS_OF_DERIVED | {"event_id": self.event.derive_id(step.text)}
                 await self.client.enqueue("invoice", self.event.aggregate_id, step.text, {}, **options)
@@ -199,6 +228,10 @@ class Run:
                 await self.branches.await_cancel()
                 self.note("cancelled")
                 raise asyncio.CancelledError
+
+    async def in_request(self, steps: list[Step]) -> None:
+        async with self.client.committed() as client:
+            await replace(self, client=client).all_of(steps)
 
     async def wrapped(self, step: Step) -> None:
         try:

@@ -2,7 +2,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 
 import asyncpg
-from steps import INSERT
+from steps import COUNT, INSERT
 
 import pg_outbox.asyncpg
 from pg_outbox.asyncpg import AsyncQueue, aenqueue
@@ -28,6 +28,16 @@ class AsyncClient:
         await connection.transaction().start()
         try:
             yield cls(connection)
+        finally:
+            await connection.close()
+
+    @classmethod
+    @asynccontextmanager
+    async def committed(cls):
+        connection = await cls.connect()
+        try:
+            async with connection.transaction():
+                yield cls(connection)
         finally:
             await connection.close()
 
@@ -60,6 +70,14 @@ class AsyncClient:
 
     async def enqueued_events(self):
         return await pg_outbox.asyncpg.aenqueued_events(self.connection)
+
+    async def write_outside(self, row):
+        async with self.committed() as other:
+            await other.write(row)
+
+    async def read_outside(self):
+        async with self.committed() as other:
+            await other.sql(COUNT)
 
     async def enqueue_outside(self, *event):
         connection = await self.connect()

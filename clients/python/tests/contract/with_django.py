@@ -1,5 +1,6 @@
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
+from contextvars import copy_context
 from functools import cache
 
 import django
@@ -30,6 +31,17 @@ def effects():
     return Effect.objects
 
 
+def in_thread(work):
+    """The thread has a connection of its own, and the caller's context, as with asyncio.to_thread()."""
+
+    def run():
+        with closing(connections["default"]):
+            work()
+
+    with ThreadPoolExecutor() as executor:
+        executor.submit(copy_context().run, run).result()
+
+
 class Client:
     """The handle is the connection of the handler's thread. A branch uses its cursor, because the ORM opens another."""
 
@@ -54,6 +66,12 @@ class Client:
         with transaction.atomic():
             yield cls()
             transaction.set_rollback(True)
+
+    @classmethod
+    @asynccontextmanager
+    async def committed(cls):
+        with closing(connections["default"]), transaction.atomic():
+            yield cls()
 
     def __init__(self, connection=None):
         self.connection = connection or connections["default"]
@@ -91,6 +109,11 @@ class Client:
     async def enqueued_events(self):
         return pg_outbox.django.enqueued_events()
 
+    async def write_outside(self, row):
+        in_thread(lambda: effects().create(**row))
+
+    async def read_outside(self):
+        in_thread(effects().count)
+
     async def enqueue_outside(self, *event):
-        with ThreadPoolExecutor() as executor:
-            executor.submit(enqueue, *event).result()
+        in_thread(lambda: enqueue(*event))

@@ -2,7 +2,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 
 import psycopg
-from steps import INSERT
+from steps import COUNT, INSERT
 
 import pg_outbox.psycopg
 from pg_outbox.psycopg import AsyncQueue, Queue, aenqueue, enqueue
@@ -31,6 +31,12 @@ class Client:
     @asynccontextmanager
     async def rolled_back(cls):
         with cls.connect() as connection, connection.transaction(force_rollback=True):
+            yield cls(connection)
+
+    @classmethod
+    @asynccontextmanager
+    async def committed(cls):
+        with cls.connect() as connection:
             yield cls(connection)
 
     def __init__(self, connection):
@@ -64,6 +70,14 @@ class Client:
     async def enqueued_events(self):
         return pg_outbox.psycopg.enqueued_events(self.connection)
 
+    async def write_outside(self, row):
+        async with self.committed() as other:
+            await other.write(row)
+
+    async def read_outside(self):
+        async with self.committed() as other:
+            await other.sql(COUNT)
+
     async def enqueue_outside(self, *event):
         with self.connect(autocommit=True) as connection:
             enqueue(connection, *event)
@@ -84,6 +98,12 @@ class AsyncClient:
     @asynccontextmanager
     async def rolled_back(cls):
         async with await cls.connect() as connection, connection.transaction(force_rollback=True):
+            yield cls(connection)
+
+    @classmethod
+    @asynccontextmanager
+    async def committed(cls):
+        async with await cls.connect() as connection:
             yield cls(connection)
 
     def __init__(self, connection):
@@ -117,6 +137,14 @@ class AsyncClient:
 
     async def enqueued_events(self):
         return await pg_outbox.psycopg.aenqueued_events(self.connection)
+
+    async def write_outside(self, row):
+        async with self.committed() as other:
+            await other.write(row)
+
+    async def read_outside(self):
+        async with self.committed() as other:
+            await other.sql(COUNT)
 
     async def enqueue_outside(self, *event):
         async with await self.connect(autocommit=True) as connection:

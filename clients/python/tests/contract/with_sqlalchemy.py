@@ -6,6 +6,7 @@ from uuid import UUID
 from sqlalchemy import create_engine, insert
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
+from steps import COUNT
 
 import pg_outbox.sqlalchemy
 from pg_outbox.sqlalchemy import AsyncQueue, Queue, aenqueue, enqueue
@@ -50,6 +51,12 @@ class Client:
             yield cls(session)
             session.rollback()
 
+    @classmethod
+    @asynccontextmanager
+    async def committed(cls):
+        with sessionmaker(cls.engine).begin() as session:
+            yield cls(session)
+
     def __init__(self, session):
         self.session = session
 
@@ -84,6 +91,14 @@ class Client:
     async def enqueued_events(self):
         return pg_outbox.sqlalchemy.enqueued_events(self.session)
 
+    async def write_outside(self, row):
+        async with self.committed() as other:
+            await other.write(row)
+
+    async def read_outside(self):
+        async with self.committed() as other:
+            await other.sql(COUNT)
+
     async def enqueue_outside(self, *event):
         with self.engine.execution_options(**AUTOCOMMIT).connect() as connection:
             enqueue(connection, *event)
@@ -106,6 +121,12 @@ class AsyncClient:
         async with async_sessionmaker(cls.engine)() as session:
             yield cls(session)
             await session.rollback()
+
+    @classmethod
+    @asynccontextmanager
+    async def committed(cls):
+        async with async_sessionmaker(cls.engine).begin() as session:
+            yield cls(session)
 
     def __init__(self, session):
         self.session = session
@@ -140,6 +161,14 @@ class AsyncClient:
 
     async def enqueued_events(self):
         return await pg_outbox.sqlalchemy.aenqueued_events(self.session)
+
+    async def write_outside(self, row):
+        async with self.committed() as other:
+            await other.write(row)
+
+    async def read_outside(self):
+        async with self.committed() as other:
+            await other.sql(COUNT)
 
     async def enqueue_outside(self, *event):
         async with self.engine.execution_options(**AUTOCOMMIT).connect() as connection:

@@ -1,5 +1,6 @@
 """Finds the driver beneath a framework's connection."""
 
+from contextlib import suppress
 from typing import Any
 
 from .._driver.driver import Driver
@@ -21,3 +22,10 @@ def driver_of(connection: Any) -> Driver:
 
         return Asyncpg(connection)
     raise TypeError(f"expected a connection of psycopg, psycopg2 or asyncpg, but got {type(connection).__qualname__}")
+
+
+def has_begun(connection: Any) -> bool:
+    """Returns whether the driver reports a transaction, even one begun by hand. An unknown driver reports none."""
+    with suppress(TypeError):
+        return driver_of(connection).is_in_transaction()
+    return False
