@@ -146,7 +146,7 @@ record_rate() {
 		FROM (SELECT at FROM effects ORDER BY at LIMIT $3 OFFSET $2) e")"
 }
 
-# start_consumer KIND SIZE: leaves the process id in $consumer. The kinds are:
+# start_consumer KIND SIZE [VERSION]: leaves the process id in $consumer. The kinds are:
 #
 #   queue, released   handlers of single messages, with the library of this tree or of the release; SIZE at once
 #   batches           a handler for batches of that size
@@ -162,7 +162,7 @@ start_consumer() {
 			quietly "$QUEUES/node_modules/.bin/graphile-worker" --schema-only
 			node "$QUEUES/graphile.mjs" "$2" &
 			;;
-		*) node "$QUEUES/handlers.mjs" "$durable" "$1" "$2" & ;;
+		*) node "$QUEUES/handlers.mjs" "$durable" "$@" & ;;
 	esac
 	consumer=$!
 }

@@ -2,6 +2,7 @@
 # The databases of the contestants, which may be on several servers at once. A site is such a database.
 
 declare -A hosts=() ports=() other_servers=()
+SITE_SETTINGS=('track_commit_timestamp = on' 'max_worker_processes = 24')
 
 # at SITE COMMAND...
 at() { PGHOST=${hosts[$1]} PGPORT=${ports[$1]} PGDATABASE=$1 "${@:2}"; }
@@ -37,18 +38,22 @@ start_over() {
 	fresh_stream
 }
 
+# Starts the site "tree" on the usual server, which libpq's variables then name.
+start_tree() {
+	fresh_postgres "${SITE_SETTINGS[@]}"
+	new_database tree
+	add_site tree
+}
+
 # Starts the sites "release" and "tree", each on a server of its version. Afterwards libpq's variables name the tree.
 start_both_versions() {
-	local common=('track_commit_timestamp = on' 'max_worker_processes = 24')
 	start_over
-	PG_BIN=$WORK/before$PG_BIN fresh_other_postgres released "${common[@]}"
+	PG_BIN=$WORK/before$PG_BIN fresh_other_postgres released "${SITE_SETTINGS[@]}"
 	new_database release
 	[ "$(sql -c "SELECT extversion FROM pg_extension WHERE extname = 'outbox'")" = "$release" ] ||
 		die "the server does not run release $release"
 	add_site release
-	fresh_postgres "${common[@]}"
-	new_database tree
-	add_site tree
+	start_tree
 }
 
 # copy_events FROM TO: check_effects looks up each effect's aggregate in this table.

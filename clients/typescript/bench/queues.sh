@@ -49,15 +49,16 @@ tune() {
 	done
 }
 
-tune_peers() {
-	if [ "$mode" = quick ]; then
-		settings=([graphile]='500 200' [boss]=1000)
-		return
-	fi
-	local -a more=()
-	[ "$mode" != large ] || more=("$AGGREGATES 1000" "$AGGREGATES 2000")
-	tune graphile '100 50' '500 200' '2000 500' "${more[@]}"
-	tune boss 500 1000 2000
+tune_graphile() {
+	case $mode in
+		quick) settings[graphile]='500 200' ;;
+		large) tune graphile '100 50' '500 200' '2000 500' "$AGGREGATES 1000" "$AGGREGATES 2000" ;;
+		*) tune graphile '100 50' '500 200' '2000 500' ;;
+	esac
+}
+
+tune_boss() {
+	if [ "$mode" = quick ]; then settings[boss]=1000; else tune boss 500 1000 2000; fi
 }
 
 # from_table CONTESTANT [SETTING...]
@@ -69,13 +70,18 @@ from_table() {
 	record "$1_trips" "$(value_of trips "$line")"
 }
 
-measure_from_table() {
-	local name
+prepare_table() {
 	fresh_postgres
 	new_database postgres
 	create_effects
 	send_events order "$events" "$AGGREGATES"
-	tune_peers
+}
+
+measure_from_table() {
+	local name
+	prepare_table
+	tune_graphile
+	tune_boss
 	rounds=$few_rounds each_round in_turns 'from_table inbox' 'from_table queue' 'from_table released' \
 		"from_table graphile ${settings[graphile]}" "from_table boss ${settings[boss]}"
 	for name in inbox graphile boss; do
@@ -99,22 +105,29 @@ measure_from_nats() {
 
 # ---------------------------------------------------------- latency, NOTIFY
 
-measure_live() {
-	local add_job="event_id := gen_random_uuid();
+go_live_with_graphile() {
+	new_database graphile
+	add_site graphile "event_id := gen_random_uuid();
 		PERFORM graphile_worker.add_job('task', json_build_object('event_id', event_id, 'payload', payload))"
+	go_live graphile graphile "$CONCURRENCY"
+}
+
+record_latency_ratios() {
+	record_ratios ratio_graphile_sparse tree_sparse graphile_sparse
+	record_ratios ratio_graphile_steady tree_steady graphile_steady
+}
+
+measure_live() {
 	start_both_versions
 	go_live release released "$CONCURRENCY"
 	go_live tree queue "$CONCURRENCY"
 	measure_idle_servers
-	new_database graphile
-	add_site graphile "$add_job"
-	go_live graphile graphile "$CONCURRENCY"
+	go_live_with_graphile
 	new_database direct
 	add_site direct
 	go_live direct direct 25
 	measure_latency release tree graphile direct
-	record_ratios ratio_graphile_sparse tree_sparse graphile_sparse
-	record_ratios ratio_graphile_steady tree_steady graphile_steady
+	record_latency_ratios
 }
 
 # time_notify with|without
@@ -258,6 +271,17 @@ contestant_row() {
 	table_row "$1" "$(spread "$2")" "$(spread "$2_server")" "$(spread "$2_node")" "$ratio"
 }
 
+contestants_head() {
+	table_head '' messages/s "PostgreSQL's CPU, us a message" "Node's CPU, us a message" 'queue / this'
+}
+
+graphile_row() {
+	contestant_row "graphile-worker $(version_of graphile-worker) and the inbox, with ${settings[graphile]% *} named \
+queues and batches of ${settings[graphile]#* }" graphile
+}
+
+graphile_target() { target 'rate / graphile-worker' ratio_graphile at_least 1.2; }
+
 report_from_table() {
 	cat <<-TEXT
 
@@ -266,12 +290,11 @@ report_from_table() {
 		The first two rows have $((few_rounds + rounds)) rounds, and the others have $few_rounds.
 
 	TEXT
-	table_head '' messages/s "PostgreSQL's CPU, us a message" "Node's CPU, us a message" 'queue / this'
+	contestants_head
 	contestant_row queue queue
 	contestant_row "the same database with the library of $release" released
 	contestant_row "no queue: the same transactions with only \`inbox_accept()\`" inbox
-	contestant_row "graphile-worker $(version_of graphile-worker) and the inbox, with ${settings[graphile]% *} named \
-queues and batches of ${settings[graphile]#* }" graphile
+	graphile_row
 	contestant_row "pg-boss $(version_of pg-boss), with strict order and batches of ${settings[boss]}" boss
 	cat <<-TEXT
 
@@ -282,7 +305,7 @@ queues and batches of ${settings[graphile]#* }" graphile
 	# The batches of receive() differ a little from run to run. One more statement would be 1.4.
 	target "round trips / the library of $release" ratio_trips at_most 1.02
 	target 'rate / the same transactions with only inbox_accept()' ratio_inbox at_least 0.6
-	target 'rate / graphile-worker' ratio_graphile at_least 1
+	graphile_target
 	target 'rate / pg-boss' ratio_boss at_least 1.4
 }
 
@@ -294,6 +317,12 @@ report_from_nats() {
 	report_slow_handlers
 }
 
+report_graphile_latency() {
+	latency_row graphile-worker graphile
+	ratio_row 'this commit / graphile-worker' ratio_graphile
+	latency_targets graphile-worker ratio_graphile 1.6
+}
+
 report_live() {
 	printf '\n%s\n' '**Latency**, from the commit of an event to the commit of its effect.'
 	describe_latency
@@ -302,11 +331,9 @@ report_live() {
 	latency_row "the server and the library of $release" release
 	latency_row 'this commit' tree
 	ratio_row "this commit / $release" ratio
-	latency_row graphile-worker graphile
-	ratio_row 'this commit / graphile-worker' ratio_graphile
+	report_graphile_latency
 	latency_row 'the direct consumer' direct
 	latency_targets "$release" ratio 1.2
-	latency_targets graphile-worker ratio_graphile 2.5
 	report_idle_servers
 	cat <<-TEXT
 
@@ -329,7 +356,7 @@ buffers_row() {
 report_costs() {
 	cat <<-TEXT
 
-		**Buffers for a message**, in \`receive()\` and \`take()\`, counted once and without autovacuum. Each counted message has a later one in its aggregate.
+		**Buffers for a message**, in \`receive()\` and \`begin_attempt()\`, counted once and without autovacuum. Each counted message has a later one in its aggregate.
 		One handler receives one message at a time. The $CONCURRENCY handlers share batches, which a single aggregate cannot fill.
 		A failing aggregate has one message that waits for its next attempt, and one behind it.
 
