@@ -7,12 +7,17 @@ import { Batch } from '../executor/batch.js'
 import type { BatchPause } from './batch-pause.js'
 import type { GiveBacks } from './give-backs.js'
 
+/** After so many attempts in a row, a connection returns to its pool, and a pooler can give its session to others. */
+const MAX_IN_A_ROW = 32
+
 /** What the slots of a worker share. */
 export interface SlotSetup<Tx> extends AttemptSetup<Tx> {
 	giveBacks: GiveBacks<Tx>
 	batchPause: BatchPause
 	leaseMs: number
 	isStopping(): boolean
+	/** Removes the next message that waits for a slot, unless that is a batch. */
+	takeSingle(): { messages: OtherMessage[]; receivedAt: number } | undefined
 	onCommitted(): void
 	onBatchDeadlocked(): void
 	/** Makes the worker's loop send the give-backs. */
@@ -24,22 +29,50 @@ export class Slot<Tx> {
 	attempt: Attempt<Tx> | undefined
 	/** The time at which the current messages were received. */
 	receivedAt = 0
+	/** It may have begun with the commit of the current one, so it must run even after a stop. */
+	private next: Attempt<Tx> | undefined
+	private claims = 0
 
 	constructor(private readonly setup: SlotSetup<Tx>) {}
 
-	/** Resolves when each of the messages has been committed, or is among the give-backs. It never rejects. */
+	/**
+	 * Resolves when each of the messages has been committed, or is among the give-backs. That also holds for the
+	 * further messages that it takes. It never rejects.
+	 */
 	async handle(messages: OtherMessage[], receivedAt: number): Promise<void> {
 		const { giveBacks, log } = this.setup
 		const batch = new Batch(messages)
 
 		this.receivedAt = receivedAt
-		while (batch.current && !this.setup.isStopping()) await this.tryPart(batch, batch.current)
+		while (batch.current && !this.setup.isStopping()) {
+			await this.tryPart(batch, this.newAttempt(batch.current, batch))
+		}
 		if (batch.current) giveBacks.add(batch.abandon())
 		if (batch.failureOfNoMessage) log.failedOnlyTogether(messages, batch.failureOfNoMessage.error)
+
+		for (let attempt = this.next; attempt; attempt = this.next) {
+			this.next = undefined
+			if (this.setup.isStopping()) attempt.forbidToBegin()
+			await this.tryPart(new Batch(attempt.messages), attempt)
+		}
 	}
 
-	private async tryPart(batch: Batch, messages: OtherMessage[]): Promise<void> {
-		const attempt = new Attempt(this.setup, messages)
+	private newAttempt(messages: OtherMessage[], batch?: Batch): Attempt<Tx> {
+		const isLast = messages.length === 1 && !batch?.hasWaitingParts
+
+		return new Attempt(this.setup, messages, () => (isLast ? this.claimNext() : undefined))
+	}
+
+	private claimNext(): Attempt<Tx> | undefined {
+		const waiting = ++this.claims % MAX_IN_A_ROW === 0 ? undefined : this.setup.takeSingle()
+
+		if (!waiting) return undefined
+		this.receivedAt = waiting.receivedAt
+		this.next = this.newAttempt(waiting.messages)
+		return this.next
+	}
+
+	private async tryPart(batch: Batch, attempt: Attempt<Tx>): Promise<void> {
 		const timer = batch.hasWaitingParts ? this.giveBackInTime(batch) : undefined
 
 		this.attempt = attempt

@@ -1,4 +1,5 @@
 // What the adapters need from a pool of connections.
+import type { EventEmitter } from 'node:events'
 
 /** The part of a `pg.Pool` that reports lost connections. */
 export interface PoolEvents {
@@ -33,7 +34,8 @@ export interface PgClient {
 	on(event: 'error', listener: (error: unknown) => void): unknown
 	removeListener(event: 'error', listener: (error: unknown) => void): unknown
 	end(): unknown
-	connection?: { stream?: { destroy(): unknown } }
+	/** The native client lacks it. */
+	connection?: EventEmitter & { stream?: { destroy(): unknown } }
 }
 
 /** Closes a connection without waiting for the server. Its statements fail, and its pool drops it at the release. */

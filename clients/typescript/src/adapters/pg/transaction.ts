@@ -5,6 +5,8 @@ import { destroy, textOf, type PgClient } from './pool.js'
 
 type Callback = (error: unknown) => void
 
+const ABORTED = 'the transaction was aborted by a caught SQL error'
+
 function isFunction(value: unknown): value is Callback {
 	return typeof value === 'function'
 }
@@ -49,13 +51,39 @@ export class PgTransaction<Client extends PgClient> {
 	}
 
 	async commit(): Promise<object> {
-		this.seal.close()
-		this.seal.checkNotRolledBack()
-		this.checkFailuresWereAwaited()
+		this.prepareCommit()
 		const result = await this.end('COMMIT')
 
-		if (result.command === 'ROLLBACK') throw new Error('the transaction was aborted by a caught SQL error')
+		if (result.command === 'ROLLBACK') throw new Error(ABORTED)
 		return result
+	}
+
+	/**
+	 * Commits, and sends these statements in the same round trip. It returns whether they have succeeded too.
+	 * Unless it returns true, the caller must roll back. The client must have a `connection`.
+	 */
+	async commitAndRun(statements: string): Promise<boolean> {
+		const connection = this.client.connection!
+		let outcome: string | undefined
+		let haveRun = false
+		// After an error, query() tells nothing of the statements before it. The seal lets no other COMMIT through.
+		function onComplete({ text }: { text: string }): void {
+			if (text === 'COMMIT' || text === 'ROLLBACK') outcome = text
+		}
+
+		this.prepareCommit()
+		connection.on('commandComplete', onComplete)
+		try {
+			await this.session.expect(this.client.query(`COMMIT; ${statements}`) as Promise<unknown>)
+			haveRun = true
+		} catch (error) {
+			if (!outcome) throw error
+		} finally {
+			connection.removeListener('commandComplete', onComplete)
+		}
+		if (outcome !== 'COMMIT') throw new Error(ABORTED)
+		this.hasEnded = haveRun
+		return haveRun
 	}
 
 	async rollBack(): Promise<object> {
@@ -70,8 +98,10 @@ export class PgTransaction<Client extends PgClient> {
 		this.client.removeListener('error', this.onError)
 	}
 
-	/** A statement can fail before it reaches the server, which would then commit the rest. */
-	private checkFailuresWereAwaited(): void {
+	private prepareCommit(): void {
+		this.seal.close()
+		this.seal.checkNotRolledBack()
+		// A statement can fail before it reaches the server, which would then commit the rest.
 		const unnoticed = this.failures.find(({ answer }) => !answer.isAwaited)
 
 		if (unnoticed) throw unnoticed.error
