@@ -89,7 +89,7 @@ sub _check_new_connections
 	_set_read_only($workers, 'on');
 	$_->put_all(map { [ $_, [ step(note => 'began'), step(wait => 'crowd'), work() ] ] } @messages) foreach @$workers;
 	eventually($workers, "a handler's new connection is read-only", sub { _refusals($_, $node) });
-	_set_read_only($workers, 'off');
+	_set_read_only($workers, 'DEFAULT');
 	eventually($workers, '... and later, all handlers run at once', sub { $_->lines('note') >= @messages });
 	$_->open_gate('crowd') foreach @$workers;
 	_check_recovered($workers, @messages);
@@ -104,12 +104,22 @@ sub _check_read_only
 	_end_sessions($workers);
 	_check_not_ready($workers, $node, 'a worker connects again while its database is read-only');
 	$_->put('read-only/1', [ work() ]) foreach @$workers;
-	_set_read_only($workers, 'off');
+	_set_read_only($workers, 'DEFAULT');
 	_check_recovered($workers, 'read-only/1');
 	return;
 }
 
+sub _check_listening
+{
+	my ($workers) = @_;
+
+	eventually($workers, '... and then listens on the primary',
+		sub { $_->sql("SELECT outbox.queue_has_listener('@{[ $_->queue ]}')") eq 't' });
+	return;
+}
+
 # The workers and their listeners connect through the proxy, whose open connections keep their server.
+# It returns the standby.
 sub _check_standby
 {
 	my ($workers, $node, $proxy) = @_;
@@ -124,9 +134,28 @@ sub _check_standby
 	$_->put('standby/1', [ work() ]) foreach @$workers;
 	$proxy->target($node->port);
 	_check_recovered($workers, 'standby/1');
-	eventually($workers, '... and listens on the primary',
-		sub { $_->sql("SELECT outbox.queue_has_listener('@{[ $_->queue ]}')") eq 't' });
-	$standby->stop;
+	_check_listening($workers);
+	return $standby;
+}
+
+# Only the listeners connect to a server that is read-only and no standby, as a former primary can be.
+sub _check_former_primary
+{
+	my ($workers, $node, $proxy, $other) = @_;
+
+	$other->append_conf('postgresql.conf', "default_transaction_read_only = on\nlog_statement = all");
+	$other->reload;
+	$other->promote;
+	$proxy->target($other->port);
+	$node->safe_psql('postgres', q{SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+		WHERE usename LIKE 'login%' AND query LIKE '%outbox.listen(%'});
+	eventually($workers, 'a listener connects to a read-only server', sub {
+		my $login = _login_of($_->label);
+
+		return slurp_file($other->logfile) =~ /^$login 00000 LOG: /m;
+	});
+	$proxy->target($node->port);
+	_check_listening($workers);
 	return;
 }
 
@@ -176,10 +205,12 @@ sub check_recovery
 	eventually(\@workers, 'a worker with SET role is ready', sub { _is_ready($_) });
 	_check_new_connections(\@workers, $node);
 	_check_read_only(\@workers, $node);
-	_check_standby(\@direct, $node, $proxy);
+	my $standby = _check_standby(\@direct, $node, $proxy);
+
+	_check_former_primary(\@direct, $node, $proxy, $standby);
 	stop_workers(\@workers);
 	check_no_crash($node);
-	$node->stop;
+	$_->stop foreach $standby, $node;
 	return;
 }
 

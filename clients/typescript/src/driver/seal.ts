@@ -3,6 +3,8 @@
 // Only the library ends that transaction. So a handler's BEGIN and COMMIT are skipped, its ROLLBACK fails the attempt,
 // and its handle refuses all statements once it has returned.
 import type { Session } from './connection.js'
+import { refuseLeftovers } from './leftovers.js'
+import { statementsOf } from './statements.js'
 
 /** Replaces a text that only begins or ends a transaction. The server accepts it even after an error. */
 export const SKIPPED = '-- outbox ends this transaction itself'
@@ -12,35 +14,9 @@ const SKIPPED_AMONG_OTHERS = 'SET LOCAL outbox_client.skipped = on'
 export const CHECK = 'SELECT 1 AS outbox_check'
 
 const MAY_CONTROL = /(?:^|[;\n]|\*\/)[^\S\n]*(?:begin|start|commit|end|rollback|abort|prepare)\b/i
-const COMMENT_OR_QUOTED = new RegExp(
-	[
-		/(?<comment>--[^\n]*|\/\*.*?\*\/)/,
-		/\be'[^'\\]*(?:(?:\\.|'')[^'\\]*)*'/,
-		/'[^']*'|"[^"]*"/,
-		/(?<![\w$])(?<tag>\$(?:[a-z_]\w*)?\$).*?\k<tag>/,
-	].map(part => part.source).join('|'),
-	'gis',
-)
 const BEGIN = /^(begin(\s+(work|transaction))?|start\s+transaction)$/i
 const COMMIT = /^(commit|end)(\s+(work|transaction))?(\s+and\s+(no\s+)?chain)?$/i
 const ROLLBACK = /^((rollback|abort)(\s+(work|transaction))?(\s+and\s+(no\s+)?chain)?|prepare\s+transaction\s*_+)$/i
-
-interface Statement {
-	text: string
-	/** The text without its comments, and with underscores in place of all that is quoted. */
-	words: string
-}
-
-function statementsOf(text: string): Statement[] {
-	const blank = (found: string, comment?: string) => (comment ? ' ' : '_').repeat(found.length)
-	// The body of a function can have semicolons without being quoted.
-	const masked = text.replace(COMMENT_OR_QUOTED, blank).replace(/\bbegin\s+atomic\b.*?;\s*end\b/gis, all => blank(all))
-
-	return [...masked.matchAll(/[^;\s][^;]*/g)].map(({ 0: words, index }) => ({
-		text: text.slice(index, index + words.length),
-		words: words.trim(),
-	}))
-}
 
 export class Seal {
 	/** A ROLLBACK right after a COMMIT, as in a "finally" block, undoes nothing. */
@@ -52,9 +28,10 @@ export class Seal {
 
 	constructor(private readonly session: Session) {}
 
-	/** Returns the text to send in place of the handler's. It throws once the seal is closed. */
+	/** Returns the text to send in place of the handler's. It throws if that must not be sent at all. */
 	admit(text: string): string {
 		this.checkOpen(text)
+		refuseLeftovers(text)
 		return this.rewrite(text)
 	}
 

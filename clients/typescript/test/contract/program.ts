@@ -1,5 +1,6 @@
 // The program that the libraries' common suite drives. test/t/libraries/README.md says what it must do.
 // It also runs on the library of the last release.
+import { AsyncLocalStorage } from 'node:async_hooks'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync } from 'node:fs'
@@ -122,6 +123,13 @@ function request({ steps }: Step, context: Context): Promise<unknown> {
 	return new Promise(resolve => requests.push(() => resolve(serve())))
 }
 
+const marks = new AsyncLocalStorage<true>()
+
+function mark(): void {
+	if (marks.getStore()) throw new Error('an earlier attempt has left its mark')
+	marks.enterWith(true)
+}
+
 async function endChild(): Promise<void> {
 	const child = spawn('sleep', ['600'])
 
@@ -191,6 +199,7 @@ const actions: Record<string, (step: Step, context: Context) => unknown> = {
 	group: ({ steps }, context) => Promise.any([runList(steps, context)]),
 	spoil: (_, { message }) => message.payload.attempts.forEach(steps => steps.splice(0)),
 	child: endChild,
+	mark,
 	note: ({ text }, { message }) => note(text, message),
 	exit: () => process.kill(process.pid, 'SIGKILL'),
 }

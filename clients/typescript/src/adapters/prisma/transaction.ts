@@ -4,6 +4,7 @@
 // because its `$transaction()` can bypass a wrapper of the application, or be bypassed by one.
 import { describe } from '../../core/errors.js'
 import type { Session } from '../../driver/connection.js'
+import { refuseLeftovers } from '../../driver/leftovers.js'
 import { CHECK, type Seal } from '../../driver/seal.js'
 
 export interface Transaction {
@@ -29,11 +30,12 @@ function isOperation(value: unknown): value is Members & PromiseLike<unknown> {
 	return (value as Members | null)?.[Symbol.toStringTag] === 'PrismaPromise'
 }
 
-/** Returns the text of a raw query, unless it has parameters. Such a statement cannot end a transaction. */
-function textOf([query, ...values]: unknown[]): string {
-	const texts = typeof query === 'string' ? [query] : ((query as Members | null)?.strings ?? query)
+/** Returns the text of a raw query, with a placeholder for each value of a template. */
+function textOf([query, ...values]: unknown[]): { text: string; hasParameters: boolean } {
+	const given = typeof query === 'string' ? [query] : ((query as Members | null)?.strings ?? query)
+	const texts = Array.isArray(given) ? given : []
 
-	return values.length === 0 && Array.isArray(texts) && texts.length === 1 ? String(texts[0]) : ''
+	return { text: texts.join('$1'), hasParameters: values.length > 0 || texts.length > 1 }
 }
 
 /** Watches the operations of one transaction. An extension or a wrapper can send others, so CHECK is always needed. */
@@ -108,10 +110,11 @@ export class Operations {
 	}
 
 	private raw(tx: Members, name: string, parameters: unknown[]): unknown {
-		const text = textOf(parameters)
-		const rewritten = this.seal.rewrite(text)
+		const { text, hasParameters } = textOf(parameters)
+		// A statement with parameters cannot end a transaction.
+		const rewritten = this.seal.rewrite(hasParameters ? '' : text)
 
-		if (rewritten === text) return this.watch((tx[name] as Call)(...parameters), text)
+		if (hasParameters || rewritten === text) return this.watch((tx[name] as Call)(...parameters), text)
 		return this.watch((tx[name.replace(/(Unsafe)?$/, 'Unsafe')] as Call)(rewritten), text)
 	}
 
@@ -141,6 +144,7 @@ export class Operations {
 	private async run(operation: PromiseLike<unknown>, text: string | undefined): Promise<unknown> {
 		if (text === undefined) this.seal.admit('')
 		else this.seal.checkOpen(text)
+		refuseLeftovers(text ?? '')
 		const answer = Promise.resolve(operation)
 
 		this.running.add(answer)
