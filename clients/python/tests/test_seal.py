@@ -197,3 +197,36 @@ def test_a_method_that_is_written_in_c_is_refused(shop):
     shop.work(queue)
     with pytest.raises(OutsideTransaction):
         kept[0].in_c()
+
+
+WRITE = "INSERT INTO effects VALUES ('stray')"
+
+
+@pytest.mark.parametrize(
+    "texts",
+    [
+        [f"SELECT ';'; /* undo */ abort -- all\n work; {WRITE}; COMMIT".encode()],
+        [psycopg.sql.SQL("ROLLBACK; {}").format(psycopg.sql.SQL(WRITE))],
+        ["ROLLBACK AND CHAIN", WRITE, "COMMIT"],
+    ],
+)
+def test_no_write_follows_the_text_rollback(shop, texts):
+    queue = Queue(shop.queue, psycopg.connect)
+    queue.on("placed")(lambda event, connection: [connection.cursor().execute(query=text) for text in texts])
+    shop.put("1")
+    shop.work(queue)
+    assert shop.effects() == []
+    assert "savepoint" in shop.errors()["1"]
+
+
+def test_the_word_rollback_passes_in_quotes_and_for_a_savepoint(shop):
+    queue = Queue(shop.queue, psycopg.connect)
+    texts = [
+        f"SAVEPOINT s; {WRITE}; ROLLBACK TO s; ROLLBACK WORK /* only */ TO SAVEPOINT s",
+        r"""SELECT E'\'; ROLLBACK;', $a$; ROLLBACK; $$ $a$, 1 AS "; ABORT;", 2 AS rollback -- ; ROLLBACK""",
+        "INSERT INTO effects VALUES ('; ROLLBACK;')",
+    ]
+    queue.on("placed")(lambda event, connection: [connection.execute(text) for text in texts])
+    shop.put("1")
+    shop.work(queue)
+    assert (shop.effects(), shop.errors()) == (["; ROLLBACK;"], {})

@@ -6,6 +6,7 @@ from functools import lru_cache
 from types import FunctionType, MethodType
 from typing import Any
 
+from .rollbacks import refuse_rollback
 from .transaction import Guard
 
 # What these methods return can run statements, so it is sealed too.
@@ -64,7 +65,7 @@ class SealedConnection:
 
     def _guard(self, name: str, method: Callable[..., Any]) -> Callable[..., Any]:
         def call(*arguments: Any, **options: Any) -> Any:
-            self._attempt.check()
+            self._admit(name, arguments, options)
             return self._lend_on(name, method(*arguments, **options))
 
         return call
@@ -72,7 +73,7 @@ class SealedConnection:
     def _guard_async(self, name: str, method: Callable[..., Any]) -> Callable[..., Any]:
         # The check must wait until the coroutine runs, which can be after the handler's end.
         async def call(*arguments: Any, **options: Any) -> Any:
-            self._attempt.check()
+            self._admit(name, arguments, options)
             try:
                 return self._lend_on(name, await method(*arguments, **options))
             except Exception:
@@ -80,6 +81,11 @@ class SealedConnection:
                 raise
 
         return self._attempt.calls.noting(call) if name.startswith(_STATEMENTS) else call
+
+    def _admit(self, name: str, arguments: tuple[Any, ...], options: dict[str, Any]) -> None:
+        self._attempt.check()
+        if name.startswith(_STATEMENTS):
+            refuse_rollback(self._attempt, arguments[0] if arguments else options.get("query"), self._target)
 
     def _lend_on(self, name: str, result: Any) -> Any:
         can_run = name in _MAKERS and hasattr(result, "executemany")
