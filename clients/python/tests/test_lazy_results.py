@@ -91,6 +91,30 @@ def test_a_write_of_an_async_session_that_nobody_has_awaited(shop, unawaited):
     check(shop, queue, ["aenqueue", "connection", "delete", "execute", "scalar"], ["commit"])
 
 
+def test_a_statement_of_an_async_connection_that_nobody_has_awaited(shop, unawaited):
+    queue = AsyncQueue(shop.queue, async_sessionmaker(create_async_engine("postgresql+psycopg://")))
+
+    @queue.on("placed")
+    async def handle(event, session):
+        connection, name = await session.connection(), event.aggregate_id
+        write = f"INSERT INTO effects VALUES ('{name}') RETURNING name"
+        if name == "awaited":
+            await connection.scalar(text(write))
+        elif name == "exec_driver_sql":
+            unawaited(connection.exec_driver_sql(write))
+        elif name == "execution_options":
+            unawaited(connection.execution_options(schema_translate_map={None: "acme"}))
+        elif name == "run_sync":
+            unawaited(connection.run_sync(lambda own: own.execute(text(write))))
+        elif name == "run_sync of the session":
+            unawaited(session.run_sync(lambda own: own.execute(text(write))))
+        else:
+            unawaited(getattr(connection, name)(text(write)))
+
+    lazy = ["exec_driver_sql", "execute", "execution_options", "run_sync", "run_sync of the session", "scalars"]
+    check(shop, queue, lazy, ["awaited"])
+
+
 @pytest.mark.parametrize("autospec", [None, True])
 async def test_a_mock_of_aenqueue_can_be_awaited(autospec):
     with patch("pg_outbox.sqlalchemy.aenqueue", autospec=autospec) as mock:

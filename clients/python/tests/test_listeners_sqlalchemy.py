@@ -6,6 +6,7 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, sessionmaker
 from sqlalchemy_models import Effect
 
+from pg_outbox import outside_transaction
 from pg_outbox.sqlalchemy import AsyncQueue, Queue
 
 
@@ -184,13 +185,14 @@ def test_a_listener_reads_the_rows_of_a_tenant(shop, engine):
     compare(shop, engine, in_info, work, has_committed=True)
 
 
-def test_a_write_to_another_database_after_the_last_commit_is_kept(shop, engine, other_database):
+def test_a_meant_write_to_another_database_after_the_last_commit_is_kept(shop, engine, other_database):
     queue, other = Queue(shop.queue, sessionmaker(engine)), create_engine("postgresql+psycopg:///other")
 
     @queue.on("placed")
     def handle(event, session):
         session.commit()
-        session.connection(bind_arguments={"bind": other}).execute(insert(Effect).values(name="other"))
+        with outside_transaction():
+            session.connection(bind_arguments={"bind": other}).execute(insert(Effect).values(name="other"))
 
     shop.put("1")
     shop.work(queue)
