@@ -209,9 +209,10 @@ def test_a_payload_without_any_field_of_its_class_fails(family):
         with pytest.raises(TypeError, match=rf"none of the fields of {kind.__name__}.*{kind.__name__} \| dict"):
             received(annotation, '{"Total": 5}')
     assert received(kind | dict, '{"Total": 5}').payload == {"Total": 5}
+    assert received(kind | dict, '{"total": 5}').payload == kind(total=5)
 
 
-@pytest.mark.parametrize("payload", [{"x": float("nan")}, {"x": object()}])
+@pytest.mark.parametrize("payload", [{"x": float("nan")}, {"x": object()}, [{"x": {1: "a", "1": "b"}}]])
 def test_what_json_cannot_hold_is_refused(payload):
     with pytest.raises((TypeError, ValueError)):
         codec.write(payload)

@@ -104,12 +104,12 @@ class _Conversion:
     def _one_of(self, kinds: tuple[Any, ...], value: Any, path: str) -> Any:
         """The first kind that fits exactly wins. Among records, it is the one that finds the most fields.
 
-        The value's own type comes first, so that an int stays one in "float | int".
+        A scalar's own type comes first, so that an int stays one in "float | int".
         """
         fits: list[tuple[_Conversion, Any, Any]] = []
         errors = []
         own = float if isinstance(value, Decimal) and fits_float(value) else type(value)
-        for kind in sorted(map(bare, kinds), key=lambda kind: kind is not own):
+        for kind in sorted(map(bare, kinds), key=lambda kind: kind is not own or own not in _SCALARS):
             trial = _Conversion()
             try:
                 result = trial.convert(kind, value, path)
