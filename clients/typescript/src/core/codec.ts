@@ -6,6 +6,8 @@ type Envelope = Record<string, unknown>
 
 /** A number keeps each value that is shorter than this. PostgreSQL prints no exponents. */
 const LONG_NUMBER = /-?[\d.]{16,}/
+/** This quick test passes over the digits in most strings, such as the header ce-sequence of each event. */
+const MAY_HAVE_LONG_NUMBER = new RegExp(String.raw`(?:^|[\s[,]|":)${LONG_NUMBER.source}`)
 const ESCAPE_QUOTE_OR_LONG_NUMBER = new RegExp(String.raw`\\.|"|${LONG_NUMBER.source}`, 'g')
 
 function significantDigitsOf(number: string): string {
@@ -28,7 +30,8 @@ export function parseJson(json: string): unknown {
 		else if (!isInString && wouldBeRounded(token)) return `"${token}"`
 		return token
 	}
-	return JSON.parse(LONG_NUMBER.test(json) ? json.replace(ESCAPE_QUOTE_OR_LONG_NUMBER, quoteIfRounded) : json)
+	if (!MAY_HAVE_LONG_NUMBER.test(json)) return JSON.parse(json)
+	return JSON.parse(json.replace(ESCAPE_QUOTE_OR_LONG_NUMBER, quoteIfRounded))
 }
 
 /** Says what JSON would lose, with the remedy. `value` is the result of the original's toJSON(), if it has one. */
