@@ -2153,8 +2153,9 @@ BEGIN
     IF settings IS NULL THEN
         RETURN removed;
     END IF;
-    -- A replaced rule keeps its id, because pg_restore --clean drops triggers by name. But it leaves the id to a copy.
-    rule_id := replaced;
+    -- pg_restore --clean drops triggers by name. So a replaced rule keeps its id, if it is the last to fire anyway
+    -- and no copy of the table has that id.
+    rule_id := CASE WHEN replaced = last_id THEN replaced END;
     WHILE rule_id IS NULL OR EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.id = rule_id) LOOP
         last_id := greatest(last_id + 1, outbox.unused_id(kind || '_settings'));
         rule_id := last_id;
@@ -2348,7 +2349,7 @@ COMMENT ON FUNCTION outbox.capture IS
 - `replicated` also captures rows that arrive by logical replication.
 - `on_drift` decides whether writes raise an `error` or only a `warning` after a named column or the projection was dropped,
   and if the value of a column is not a valid subject or header.
-- `name` identifies the capture, and a second call with the same name replaces it. Captures with different names fire in the order of their first creation';
+- `name` identifies the capture, and a second call with the same name replaces it. Captures with different names fire in the order of their creation';
 CALL outbox.fix_settings('outbox.capture');
 CALL outbox.fix_settings('outbox.trigger_definition');
 CREATE OR REPLACE VIEW outbox.captures WITH (security_barrier) AS

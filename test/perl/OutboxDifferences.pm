@@ -109,6 +109,8 @@ my $DROP = 'A captured or adopted table cannot be dropped';
 my $PERCENT = 'cannot have `%` in their name';
 my $BLOCK = 'A dead letter blocks its aggregate';
 my $PROJECTION = 'A captured write fails, and no longer warns';
+my $METADATA = 'Invalid metadata fails an adopted';
+my $EF_CORE = '`adopt()` refuses `ef-core`';
 my $PRESETS = '`adopt()` needs a `condition` with the presets';
 my $KIT_DRIFT = 'The kit fails a write that its capture would miss';
 my $MOVE = 'The move from the kit to the extension takes its events along';
@@ -133,11 +135,16 @@ our @LIST = (
 	_default('a projection without room for its locks', 'done', 'error 53200', $PROJECTION),
 	_default('new aggregate ids without an index', 'done', 'error 54000', $PROJECTION),
 	_default('a dropped adopted table', 'done', 'error 2BP01', $DROP),
+	_default('an adopted row with an invalid subject', 'done', 'error 22023', $METADATA),
+	_default('a uuid key of EF Core', 'done', 'error 55000', $EF_CORE),
 	_default('all of Wolverine', 'done', 'error 22023', $PRESETS),
 	_default('all of MassTransit', 'done', 'error 22023', $PRESETS),
 
 	_default('the kit: one id for three events', '3 done', 'error 23505', $ONE_ID),
 	_default(q{the kit: its owner's lastval}, 'f done', 't done', q{such as the kit's owner, can get the right id}),
+	_default('the kit: a dropped table', 'done', 'error 2BP01', $DROP),
+	_default('the kit: an adopted row with an invalid subject', 'done', 'error 22023', $METADATA),
+	_default('the kit: a uuid key of EF Core', 'done', 'error 55000', $EF_CORE),
 	_default('the kit: a renamed key', 'done', 'error 55000', $KIT_DRIFT),
 	_default('the kit: a warning on drift', 'done', 'error 0A000', q{It refuses `on_drift => 'warning'`}),
 	_default('the kit: an id that can be null', 'done', 'error 0A000', 'allows several rows with NULL'),

@@ -256,7 +256,7 @@ COMMENT ON FUNCTION outbox.capture IS
 - `replicated` also captures rows that arrive by logical replication.
 - `on_drift` decides whether writes raise an `error` or only a `warning` after a named column or the projection was dropped,
   and if the value of a column is not a valid subject or header.
-- `name` identifies the capture, and a second call with the same name replaces it. Captures with different names fire in the order of their first creation';
+- `name` identifies the capture, and a second call with the same name replaces it. Captures with different names fire in the order of their creation';
 CALL outbox.fix_settings('outbox.capture');
 
 CREATE FUNCTION outbox.capture_has_truncate_event(target regclass, name text)

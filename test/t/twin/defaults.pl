@@ -21,6 +21,12 @@ my $envelopes = q{
 my $reused_id = q{
 	SELECT count(outbox.enqueue('a', i, 'e', '{}', event_id => md5('id')::uuid, on_conflict => 'return'))
 	FROM generate_series(1, 3) i};
+my $bad_subject = q{
+	CREATE TABLE t (id uuid, aggregatetype text, aggregateid text, type text, payload jsonb);
+	SELECT FROM outbox.adopt('t', 'debezium', subject => 'type'); INSERT INTO t VALUES (NULL, 'a', '1', 'no subject')};
+my $ef_core_with_uuid = q{
+	CREATE TABLE t (id uuid PRIMARY KEY, type text, content text, processed_on_utc timestamptz);
+	SELECT FROM outbox.adopt('t', 'ef-core', aggregate_id => 'type')};
 my $move = q{RESET ROLE; ALTER SCHEMA outbox RENAME TO outbox_kit; CREATE EXTENSION outbox};
 
 my @with_extension = (
@@ -63,6 +69,12 @@ my @with_extension = (
 		SELECT FROM outbox.capture('t', 't', '{id}'); UPDATE t SET id = id + 1 WHERE id > 4100},
 	'a dropped adopted table' => qq{
 		$envelopes; SELECT FROM outbox.adopt('wolverine', 'wolverine', condition => 'true'); DROP TABLE wolverine},
+	'a capture that is replaced' => qq{
+		$captured; SELECT FROM outbox.capture('t', name => 'second', insert_event => 'second');
+		SELECT FROM outbox.capture('t', insert_event => 'again'); INSERT INTO t DEFAULT VALUES;
+		SELECT event_type FROM outbox.events ORDER BY position},
+	'an adopted row with an invalid subject' => $bad_subject,
+	'a uuid key of EF Core' => $ef_core_with_uuid,
 	'all of Wolverine' => "$envelopes; SELECT FROM outbox.adopt('wolverine', 'wolverine')",
 	'all of MassTransit' => "$envelopes; SELECT FROM outbox.adopt('masstransit', 'masstransit')");
 
@@ -73,6 +85,9 @@ my @with_kit = (
 		INSERT INTO t VALUES (-nextval('t_id_seq')); SELECT lastval() > 0},
 	q{the kit: its owner's lastval} => qq{
 		$captured; SELECT FROM setval('t_id_seq', 1000); INSERT INTO t DEFAULT VALUES; SELECT lastval() = 1001},
+	'the kit: a dropped table' => "$captured; DROP TABLE t",
+	'the kit: an adopted row with an invalid subject' => $bad_subject,
+	'the kit: a uuid key of EF Core' => $ef_core_with_uuid,
 	'the kit: a renamed key' => "$captured; ALTER TABLE t RENAME id TO n; INSERT INTO t DEFAULT VALUES",
 	'the kit: a warning on drift' => q{
 		CREATE TABLE t (id int PRIMARY KEY); SELECT FROM outbox.capture('t', on_drift => 'warning')},
