@@ -1,4 +1,4 @@
-// Keeps what a handler sends inside the transaction of take().
+// Keeps what a handler sends inside its attempt's transaction.
 //
 // Only the library ends that transaction. So a handler's BEGIN and COMMIT are skipped, its ROLLBACK fails the attempt,
 // and its handle refuses all statements once it has returned.

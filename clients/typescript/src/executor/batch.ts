@@ -66,7 +66,7 @@ export class Batch {
 
 	/**
 	 * Gives up the messages that wait for the current part to end, except for the later ones of its own aggregates.
-	 * Those cannot lapse while its transaction lasts, and give_back() would wait for that transaction.
+	 * Those cannot lapse while its transaction lasts, and giving them back would wait for that transaction.
 	 */
 	abandonWaiting(): GivenBack[] {
 		const part = this.parts.shift()!

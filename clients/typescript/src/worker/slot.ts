@@ -10,6 +10,12 @@ import type { GiveBacks } from './give-backs.js'
 /** After so many attempts in a row, a connection returns to its pool, and a pooler can give its session to others. */
 const MAX_IN_A_ROW = 32
 
+/** A message or a batch for one handler. */
+export interface Received {
+	messages: OtherMessage[]
+	receivedAt: number
+}
+
 /** What the slots of a worker share. */
 export interface SlotSetup<Tx> extends AttemptSetup<Tx> {
 	giveBacks: GiveBacks<Tx>
@@ -17,7 +23,7 @@ export interface SlotSetup<Tx> extends AttemptSetup<Tx> {
 	leaseMs: number
 	isStopping(): boolean
 	/** Removes the next message that waits for a slot, unless that is a batch. */
-	takeSingle(): { messages: OtherMessage[]; receivedAt: number } | undefined
+	takeSingle(): Received | undefined
 	onCommitted(): void
 	onBatchDeadlocked(): void
 	/** Makes the worker's loop send the give-backs. */
@@ -39,7 +45,7 @@ export class Slot<Tx> {
 	 * Resolves when each of the messages has been committed, or is among the give-backs. That also holds for the
 	 * further messages that it takes. It never rejects.
 	 */
-	async handle(messages: OtherMessage[], receivedAt: number): Promise<void> {
+	async handle({ messages, receivedAt }: Received): Promise<void> {
 		const { giveBacks, log } = this.setup
 		const batch = new Batch(messages)
 
