@@ -18,6 +18,7 @@
 
 #include <signal.h>
 
+#include "access/xlog.h"
 #include "common/pg_prng.h"
 #include "miscadmin.h"
 #include "pgstat.h"
@@ -374,6 +375,8 @@ leave(int code, Datum arg)
 {
 	OutboxSubscription *self = consumer.self;
 
+	/* The next process acknowledges all up to the position that it finds, and takes that for flushed. */
+	XLogFlush(XactLastCommitEnd);
 	set_state(OUTBOX_CONSUMER_STOPPED, "");
 	pg_atomic_write_u64(&self->held, 0);
 	if (consumer.is_trying && !must_leave() && !outbox_lock_waits_timed_out())

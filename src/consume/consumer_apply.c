@@ -106,7 +106,7 @@ outbox_consumer_acknowledge(Consumer *consumer, const ConsumerTally *tally)
 		next = at->next;
 		if (!at->provisional)
 			continue;
-		/* A transaction that finishes no message may commit asynchronously, so it does not come here. */
+		/* A transaction that finishes no message needs no flush. */
 		if (!is_durable)
 			outbox_consumer_await_durable(consumer, XactLastCommitEnd);
 		is_durable = true;
@@ -147,7 +147,7 @@ transact(Consumer *consumer, ConsumerTry *try, void (*work)(Consumer *, Consumer
 	PG_END_TRY();
 	MemoryContextSwitchTo(context);
 	consumer->is_trying = false;
-	if (error == NULL)
+	if (error == NULL && !try->acknowledges_later)
 		outbox_consumer_acknowledge(consumer, &try->tally);
 	return error;
 }

@@ -5,6 +5,10 @@
  * A batch is one transaction with the inbox and the position. It never waits for
  * the queue's handlers. If the queue is full, the messages stay in memory, and the
  * connection asks for no more once its window is full.
+ *
+ * Handlers are woken before the batch is flushed. Their commits follow it in the
+ * WAL, so no crash or failover keeps an effect and loses its entry in the inbox.
+ * Only the acknowledgement waits for the disk and the standbys.
  */
 #include "consume/consumer_source.h"
 
@@ -84,6 +88,8 @@ store_batch(Consumer *consumer, ConsumerTry *try)
 	/* A stored message is not applied yet: outbox.take() counts it. */
 	try->tally.duplicates = messages->nelems - store(consumer, messages);
 	outbox_consumer_record_position(consumer);
+	outbox_consumer_skip_flush();
+	try->acknowledges_later = true;
 }
 
 /* Does the same for a queue of the source, outside of transactions. */
@@ -178,6 +184,8 @@ outbox_consumer_fill(Consumer *consumer)
 		outbox_consumer_record(consumer, &try, store_batch);
 	if (try.done > 0)
 		wake_handlers(consumer);
+	if (try.acknowledges_later)
+		outbox_consumer_acknowledge(consumer, &try.tally);
 	wait_us = try.done > 0 ? 0 : Min(Max(2 * wait_us, FIRST_WAIT_US), LONGEST_WAIT_US);
 	consumer->retry_at = try.done > 0 ? 0 : outbox_clock_now() + wait_us;
 	return consumer->retry_at;

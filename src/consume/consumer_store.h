@@ -37,6 +37,7 @@ typedef struct ConsumerTry
 	bool began; /* it got as far as a handler that it may call */
 	bool checked; /* deferred constraints are checked while the settings of the handler hold */
 	bool in_handler; /* with items[done] */
+	bool acknowledges_later; /* after the commit, the caller owes outbox_consumer_acknowledge() */
 	ConsumerTally tally;
 	/* If it has failed: */
 	int code;

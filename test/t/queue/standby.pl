@@ -81,6 +81,7 @@ sql('CHECKPOINT');
 
 send_without_standby();
 keeps_the_message('while the commit waits');
+is(sql('SELECT count(*) FROM outbox.queued_message'), 1, 'handlers need not wait for it') if !with_kit();
 sql("SELECT pg_cancel_backend(pid) $WORKERS");
 keeps_the_message('after a cancel');
 sql("SELECT pg_cancel_backend(pid) $WORKERS");
@@ -118,5 +119,19 @@ ok(wait_until(60, sub { all_keep(0) }), 'the promoted standby goes on');
 is(drain(), 'a/1 a/2 a/3 a/4', 'its queue has each message once');
 is(sql(q{SELECT string_agg(name, ' ' ORDER BY n) FROM handled}), '1 2 3 4', 'and so has its handler') if !with_kit();
 is(sql('SELECT sum(missed), sum(doubts) FROM outbox.subscriptions'), '0|0', 'none is missed or in doubt');
+
+# The worker wakes the handlers between its commit and its flush. Here it ends there, and the next one acknowledges.
+if (!with_kit())
+{
+	@streams = ('QUEUED');
+	sql(q{ALTER SYSTEM SET wal_writer_delay = '10s'; SELECT pg_reload_conf();
+		CREATE OR REPLACE FUNCTION outbox.wake_queue(queue text) RETURNS void
+		LANGUAGE sql AS 'SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(60)'});
+	send_event();
+	ok(wait_until(60, sub { all_keep(0) }), 'a message is acknowledged although its worker has ended before its flush');
+	$standby->stop('immediate');
+	$standby->start;
+	is(drain(), 'a/1 a/2 a/3 a/4 a/5', 'and it outlasts a crash');
+}
 
 done_testing();
