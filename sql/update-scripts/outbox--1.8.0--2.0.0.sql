@@ -3012,6 +3012,9 @@ BEGIN
     WHERE s.stream = stream AND s.durable = durable AND s.poison_policy = 'block';
 END $$;
 CALL outbox.fix_settings('outbox.subscribe_for');
+CREATE OR REPLACE FUNCTION outbox.inbox_of(subscription outbox.subscription) RETURNS text
+LANGUAGE sql IMMUTABLE
+RETURN coalesce($1.inbox, coalesce($1.route, $1.stream) || '/' || $1.durable);
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -3359,6 +3362,75 @@ BEGIN
 END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('monitor', 'EXECUTE', 'stream_consumers', '1.4.0');
 
+-- ---- sql/install/queue/handle.sql
+
+CREATE FUNCTION outbox.may_handle(caller oid, role name) RETURNS boolean LANGUAGE sql STABLE
+RETURN pg_catalog.pg_has_role(caller, pg_catalog.to_regrole(pg_catalog.quote_ident(role)), 'USAGE');
+COMMENT ON FUNCTION outbox.may_handle IS 'whether the caller has the rights of a queue''s role; null if that has gone';
+CREATE OR REPLACE FUNCTION outbox.own_queue(caller oid, queue text) RETURNS outbox.queue
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    q outbox.queue;
+BEGIN
+    SELECT * INTO q FROM outbox.queue t WHERE t.name = queue COLLATE "C";
+    IF queue IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'queue must not be null';
+    ELSIF NOT FOUND THEN
+        RAISE undefined_object USING MESSAGE = format('queue "%s" does not exist', queue),
+            HINT = 'Create it with outbox.subscribe_queue().';
+    ELSIF outbox.may_handle(caller, q.role) IS NOT TRUE THEN
+        RAISE insufficient_privilege USING MESSAGE = format('queue "%s" belongs to another role', queue),
+            HINT = 'Use its role, or change that with outbox.subscribe_queue().';
+    END IF;
+    RETURN q;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.due_reads() RETURNS bigint LANGUAGE sql VOLATILE
+RETURN pg_catalog.pg_stat_get_xact_blocks_fetched('outbox.queued_message_due'::text::regclass)
+     + pg_catalog.pg_stat_get_xact_tuples_returned('outbox.queued_message_due'::text::regclass);
+CREATE OR REPLACE FUNCTION outbox.take_for(caller oid, queue text, event_id uuid) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off AS $$
+#variable_conflict use_variable
+DECLARE
+    taken record;
+    successor bigint;
+BEGIN
+    -- The subquery runs first, so the queue is locked before the message.
+    DELETE FROM outbox.queued_message m
+    WHERE m.event_id = event_id AND m.leased AND NOT m.behind AND m.queue = (
+        SELECT q.id FROM outbox.queue q
+        WHERE q.name = queue COLLATE "C"
+          AND CASE WHEN outbox.may_handle(caller, q.role)
+                        AND current_setting('outbox_receive.called', true) IS DISTINCT FROM 'on'
+                   THEN pg_advisory_xact_lock_shared(outbox.queue_lock_key(q.id)) IS NOT NULL END)
+    RETURNING m.order_key, m.id, CASE WHEN m.attempts = 1 THEN m.due_at END AS lease_end,
+              outbox.count_for_queue(m.subscription, 'applied')
+    INTO taken;
+    IF NOT FOUND THEN
+        PERFORM outbox.own_queue(caller, queue);
+        IF event_id IS NULL THEN
+            RAISE null_value_not_allowed USING MESSAGE = 'event_id must not be null';
+        ELSIF current_setting('outbox_receive.called', true) = 'on' THEN
+            RAISE invalid_transaction_state
+                USING MESSAGE = 'outbox.take() cannot run in the transaction of outbox.receive()',
+                DETAIL = 'A rollback would undo the count of attempts.', HINT = 'Commit after outbox.receive().';
+        END IF;
+        RAISE SQLSTATE 'OBQ01' USING MESSAGE = format('event %s cannot be taken from queue "%s"', event_id, queue),
+            DETAIL = 'It is already handled, parked or removed, or it was not received.',
+            HINT = 'Roll back, and go on with the next message.';
+    END IF;
+    -- This is a statement of its own, because the DELETE may have waited since it took its snapshot.
+    SELECT m.id INTO successor FROM outbox.queued_message m WHERE m.order_key = taken.order_key AND m.id > taken.id
+    ORDER BY m.id LIMIT 1;
+    IF FOUND THEN
+        UPDATE outbox.queued_message m
+        SET behind = false, leased = m.leased AND taken.lease_end IS NOT NULL,
+            due_at = greatest(clock_timestamp(), CASE WHEN m.leased THEN taken.lease_end END)
+        WHERE m.order_key = taken.order_key AND m.id = successor;
+    END IF;
+END $$;
+
 -- ---- sql/install/queue/batches.sql
 
 INSERT INTO outbox.privileges (kind, privilege, object, since)
@@ -3389,17 +3461,95 @@ BEGIN
     EXECUTE format('LISTEN %I', channel);
     RETURN channel;
 END $$;
-CREATE FUNCTION outbox.may_listen() RETURNS boolean LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT has_function_privilege('outbox.listen(text, bigint)', 'EXECUTE')
-           AND r.rolconnlimit < 0 AND d.datconnlimit < 0
-    FROM pg_roles r, pg_database d
-    WHERE r.rolname = SESSION_USER AND d.datname = current_database()
-$$;
-COMMENT ON FUNCTION outbox.may_listen IS
-'returns whether a library may open a connection for outbox.listen() unasked. It may not if the role lacks that
-function, or if the login or the database has a limit of connections';
-INSERT INTO outbox.privileges (kind, privilege, object, since)
-VALUES ('consumer', 'EXECUTE', 'listen', '1.7.0'), ('consumer', 'EXECUTE', 'may_listen', '2.0.0');
+INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('consumer', 'EXECUTE', 'listen', '1.7.0');
+
+-- ---- sql/install/queue/fill.sql
+
+CREATE OR REPLACE FUNCTION outbox.room_in_queue(queue text, may_wait boolean) RETURNS bigint
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_variable
+DECLARE
+    q outbox.queue := (SELECT t FROM outbox.queue t WHERE t.name = queue COLLATE "C");
+    r outbox.queue_room;
+    began timestamptz;
+BEGIN
+    LOOP
+        SELECT * INTO r FROM outbox.queue_room t WHERE t.queue = q.id FOR UPDATE;
+        EXIT WHEN FOUND;
+        INSERT INTO outbox.queue_room (queue) VALUES (q.id) ON CONFLICT DO NOTHING;
+    END LOOP;
+    IF r.room > 0 THEN
+        RETURN r.room;
+    END IF;
+    began := clock_timestamp();
+    IF may_wait AND began - r.counted_at BETWEEN '0' AND (
+        CASE WHEN q.received_at > r.counted_at - interval '1 min' THEN least(100 * r.count_took, '1 min')
+             ELSE '1 min' END)
+    THEN
+        UPDATE outbox.queue_room t SET full_since = began WHERE t.queue = q.id AND t.full_since IS NULL;
+        RETURN 0;
+    END IF;
+    SELECT greatest(q.max_waiting - count(*), 0) INTO r.room FROM outbox.queued_message m WHERE m.queue = q.id;
+    UPDATE outbox.queue_room t
+    SET room = r.room, counted_at = CASE WHEN r.room <= q.max_waiting / 10 THEN clock_timestamp() END,
+        count_took = clock_timestamp() - began, full_since = CASE WHEN r.room = 0 THEN coalesce(t.full_since, began) END
+    WHERE t.queue = q.id;
+    RETURN r.room;
+END $$;
+CREATE FUNCTION outbox.store_lone_message(
+    queue integer, subscription integer, inbox text, m outbox.message, nats_time timestamptz)
+RETURNS integer LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    order_key bigint := outbox.order_key(queue, m);
+    moment timestamptz;
+BEGIN
+    IF EXISTS (SELECT FROM outbox.queued_message o WHERE o.order_key = order_key)
+        OR EXISTS (SELECT FROM outbox.queued_message o WHERE o.queue = queue AND o.event_id = m.event_id)
+    THEN
+        RETURN NULL;
+    ELSIF NOT outbox.inbox_accept(inbox, m.event_id) THEN
+        RETURN 0;
+    END IF;
+    moment := clock_timestamp();
+    INSERT INTO outbox.queued_message (
+        id, order_key, taken_at, stored_at, due_at, event_id, queue, subscription, message)
+    VALUES (nextval('outbox.parked_message_id_seq'), order_key, moment - greatest(nats_time - m.published_at, '0'),
+            moment, moment, m.event_id, queue, subscription, m);
+    RETURN 1;
+END $$;
+COMMENT ON FUNCTION outbox.store_lone_message IS
+'part of outbox.fill_queue(): does its work for one message; null if the queue holds that event or its aggregate';
+CREATE OR REPLACE FUNCTION outbox.fill_queue(subscription integer, messages outbox.message[], nats_time timestamptz)
+RETURNS integer LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off AS $$
+#variable_conflict use_variable
+DECLARE
+    queue integer;
+    inbox text;
+    is_new boolean[];
+    new_messages outbox.message[];
+    stored integer;
+BEGIN
+    SELECT q.id, outbox.inbox_of(s) INTO STRICT queue, inbox
+    FROM outbox.subscription s JOIN outbox.queue q ON q.name = s.durable WHERE s.id = subscription;
+    IF cardinality(messages) = 1 THEN
+        stored := outbox.store_lone_message(queue, subscription, inbox, messages[1], nats_time);
+    END IF;
+    IF stored IS NULL THEN
+        is_new := outbox.inbox_accept_many(inbox, ARRAY(SELECT u.event_id FROM unnest(messages) u));
+        -- The inbox may have forgotten an event that is still stored.
+        new_messages := ARRAY(
+            SELECT u.m FROM (SELECT unnest(messages) AS m, unnest(is_new) AS is_new) u
+            WHERE u.is_new AND NOT EXISTS (
+                SELECT FROM outbox.queued_message o WHERE o.queue = queue AND o.event_id = (u.m).event_id OFFSET 0));
+        PERFORM outbox.store_messages(queue, subscription, new_messages, nats_time);
+        stored := cardinality(new_messages);
+    END IF;
+    UPDATE outbox.queue_room r SET room = r.room - stored WHERE r.queue = queue;
+    RETURN stored;
+END $$;
 
 -- ---- sql/install/queue/failing.sql
 
@@ -3441,6 +3591,9 @@ VALUES ('operator', 'EXECUTE', 'erase_received', '1.6.0');
 
 -- ---- sql/install/queue/attempts.sql
 
+CREATE FUNCTION outbox.attempt_lock_key(attempt_key bigint) RETURNS bigint LANGUAGE sql IMMUTABLE
+RETURN attempt_key # x'6F7574626F786174'::bigint;
+COMMENT ON FUNCTION outbox.attempt_lock_key IS 'the key of the advisory lock that an attempt holds';
 CREATE FUNCTION outbox.refuse_commit() RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -3453,21 +3606,21 @@ CREATE FUNCTION outbox.begin_attempt(
     queue text, event_ids uuid[], attempt_key bigint, traceparent text DEFAULT NULL, seal boolean DEFAULT true)
 RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s' AS $$
 DECLARE
-    ignored text;
+    ignored boolean;
 BEGIN
-    IF pg_try_advisory_xact_lock(hashtextextended('outbox.attempt ' || attempt_key::text, 0)) IS NOT TRUE THEN
+    IF pg_try_advisory_xact_lock(outbox.attempt_lock_key(attempt_key)) IS NOT TRUE THEN
         RAISE invalid_parameter_value USING MESSAGE = 'attempt_key is null, or another attempt has it',
             HINT = 'Choose 64 random bits for each attempt.';
     ELSIF cardinality(event_ids) = 1 AND event_ids[1] IS NOT NULL THEN
-        ignored := outbox.take(queue, event_ids[1]);
+        ignored := outbox.take(queue, event_ids[1]) IS NULL;
     ELSE
-        ignored := outbox.take_many(queue, event_ids);
+        PERFORM outbox.take_many(queue, event_ids);
     END IF;
     IF traceparent IS NOT NULL THEN
         IF traceparent COLLATE "C" ~ '^00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}$'
             AND traceparent COLLATE "C" !~ '-0{16,}-'
         THEN
-            ignored := set_config('outbox.traceparent', traceparent, true);
+            ignored := set_config('outbox.traceparent', traceparent, true) IS NULL;
         END IF;
     END IF;
     IF seal IS NOT FALSE THEN
@@ -3504,7 +3657,8 @@ BEGIN
         ELSIF m.outcome = 'release' THEN
             is_back := outbox.give_back(queue, m.event_id, m.attempt, NULL, m.wait);
         ELSIF m.outcome IN ('retry', 'park') AND m.error IS NOT NULL THEN
-            is_back := outbox.give_back(queue, m.event_id, m.attempt, m.error, m.wait);
+            is_back := outbox.give_back(
+                queue, m.event_id, m.attempt, m.error, CASE m.outcome WHEN 'retry' THEN m.wait END);
         ELSE
             RAISE invalid_parameter_value USING MESSAGE = format('event %s has an invalid outcome', m.event_id),
                 DETAIL = 'It must be "release" or "snooze", or else "retry" or "park" with an error.';
@@ -3524,14 +3678,15 @@ RETURNS TABLE (attempt_key bigint, pid integer, idle_ms bigint)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     role text := current_setting('role');
+    lock_keys bigint[] := ARRAY(SELECT outbox.attempt_lock_key(k) FROM unnest(attempt_keys) k);
 BEGIN
     PERFORM set_config('role', 'none', true), pg_stat_clear_snapshot();
     RETURN QUERY
-        SELECT key, l.pid, CASE WHEN a.state LIKE 'idle%'
-                                THEN 1000 * extract(epoch FROM clock_timestamp() - a.state_change) ELSE 0 END::bigint
-        FROM unnest(attempt_keys) key
-        JOIN pg_locks l
-          ON (l.classid::bigint << 32 | l.objid::bigint) = hashtextextended('outbox.attempt ' || key::text, 0)
+        SELECT k.attempt_key, l.pid,
+               CASE WHEN a.state LIKE 'idle%'
+                    THEN 1000 * extract(epoch FROM clock_timestamp() - a.state_change) ELSE 0 END::bigint
+        FROM unnest(attempt_keys, lock_keys) k (attempt_key, lock_key)
+        JOIN pg_locks l ON (l.classid::bigint << 32 | l.objid::bigint) = k.lock_key
         JOIN pg_stat_activity a ON a.pid = l.pid
         WHERE l.locktype = 'advisory' AND l.objsubid = 1 AND l.granted AND a.datname = current_database();
     PERFORM set_config('role', role, true);
@@ -3552,9 +3707,32 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.terminate_attempts IS
 'tells the sessions of these attempts to end, even during a statement, and returns their number. It does not wait';
+CREATE FUNCTION outbox.may_listen() RETURNS boolean LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    lacking text;
+BEGIN
+    SELECT string_agg(format('outbox.%s()', p.proname), ', ' ORDER BY p.proname) INTO lacking FROM pg_proc p
+    WHERE p.pronamespace = 'outbox'::regnamespace AND NOT has_function_privilege(p.oid, 'EXECUTE')
+      AND p.proname = ANY ('{receive, receive_many, begin_attempt, attempt_lock_key, refuse_commit, take, take_many,
+                             give_back_many, give_back, snooze_message, park_message, running_attempts,
+                             terminate_attempts}'::name[]);
+    IF lacking IS NOT NULL THEN
+        RAISE insufficient_privilege USING MESSAGE = 'permission denied for functions that a worker needs',
+            DETAIL = format('Role "%s" may not execute %s.', CURRENT_USER, lacking),
+            HINT = format('As an administrator, run SELECT outbox.grant_consumer(%L);', CURRENT_USER);
+    END IF;
+    RETURN has_function_privilege('outbox.listen(text, bigint)', 'EXECUTE')
+       AND (SELECT r.rolconnlimit < 0 FROM pg_roles r WHERE r.rolname = SESSION_USER)
+       AND (SELECT d.datconnlimit < 0 FROM pg_database d WHERE d.datname = current_database());
+END $$;
+COMMENT ON FUNCTION outbox.may_listen IS
+'returns whether a library may open a connection for outbox.listen() unasked. It may not if the role lacks that
+function, or if the login or the database has a limit of connections. It fails if the role lacks another function that
+a worker needs';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
-SELECT 'consumer', 'EXECUTE',
-    unnest('{refuse_commit, begin_attempt, give_back_many, running_attempts, terminate_attempts}'::name[]), '2.0.0';
+SELECT 'consumer', 'EXECUTE', function, '2.0.0'
+FROM unnest('{attempt_lock_key, refuse_commit, begin_attempt, give_back_many, running_attempts, terminate_attempts,
+              may_listen}'::name[]) function;
 
 -- ---- sql/install/queue/health.sql
 
@@ -4845,8 +5023,9 @@ BEGIN
         WHERE p.oid = 'outbox.take(text, uuid)'::pg_catalog.regprocedure AND a.grantee <> p.proowner
     LOOP
         EXECUTE pg_catalog.format(
-            'GRANT EXECUTE ON FUNCTION outbox.refuse_commit, outbox.begin_attempt, outbox.give_back_many, '
-            'outbox.running_attempts, outbox.terminate_attempts, outbox.may_listen TO %s', handler);
+            'GRANT EXECUTE ON FUNCTION outbox.attempt_lock_key, outbox.refuse_commit, outbox.begin_attempt, '
+            'outbox.give_back_many, outbox.running_attempts, outbox.terminate_attempts, outbox.may_listen TO %s',
+            handler);
     END LOOP;
 END $$;
 

@@ -196,9 +196,8 @@ COMMENT ON FUNCTION outbox.managed_subscriptions(oid, text, text) IS
 'like outbox.own_subscriptions(), but for an operator the subscriptions may belong to any role';
 
 CREATE FUNCTION outbox.inbox_of(subscription outbox.subscription) RETURNS text
-LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coalesce($1.inbox, coalesce($1.route, $1.stream) || '/' || $1.durable)
-$$;
+LANGUAGE sql IMMUTABLE
+RETURN coalesce($1.inbox, coalesce($1.route, $1.stream) || '/' || $1.durable);
 COMMENT ON FUNCTION outbox.inbox_of IS 'a subscription''s name in the inbox';
 
 CREATE FUNCTION outbox.unsubscribe_for(caller oid, stream text, durable text, forget boolean) RETURNS void

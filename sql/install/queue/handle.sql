@@ -5,7 +5,12 @@
 --   give_back(), after a rollback  records the error, and ends the lease
 --
 -- The lease reaches from receive() to take(). From there the row's lock keeps other handlers away.
--- Where a result is not needed, an assignment to "ignored" is much cheaper than PERFORM.
+-- Where a result is not needed, an assignment to "ignored" is much cheaper than PERFORM. Each statement and each
+-- expression is prepared again in every transaction, so the usual path has few. bench/attempts counts their cost.
+
+CREATE FUNCTION outbox.may_handle(caller oid, role name) RETURNS boolean LANGUAGE sql STABLE
+RETURN pg_catalog.pg_has_role(caller, pg_catalog.to_regrole(pg_catalog.quote_ident(role)), 'USAGE');
+COMMENT ON FUNCTION outbox.may_handle IS 'whether the caller has the rights of a queue''s role; null if that has gone';
 
 CREATE FUNCTION outbox.own_queue(caller oid, queue text) RETURNS outbox.queue
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -19,7 +24,7 @@ BEGIN
     ELSIF NOT FOUND THEN
         RAISE undefined_object USING MESSAGE = format('queue "%s" does not exist', queue),
             HINT = 'Create it with outbox.subscribe_queue().';
-    ELSIF pg_has_role(caller, to_regrole(quote_ident(q.role)), 'USAGE') IS NOT TRUE THEN
+    ELSIF outbox.may_handle(caller, q.role) IS NOT TRUE THEN
         RAISE insufficient_privilege USING MESSAGE = format('queue "%s" belongs to another role', queue),
             HINT = 'Use its role, or change that with outbox.subscribe_queue().';
     END IF;
@@ -64,12 +69,10 @@ CREATE FUNCTION outbox.lapsed_error() RETURNS text LANGUAGE sql IMMUTABLE
 RETURN 'the handler neither committed nor gave the message back';
 COMMENT ON FUNCTION outbox.lapsed_error IS 'the last_error of a message whose lease has lapsed';
 
--- A SQL-standard body would keep the index's OID, which REINDEX CONCURRENTLY changes.
-CREATE FUNCTION outbox.due_reads() RETURNS bigint LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    RETURN pg_stat_get_xact_blocks_fetched('outbox.queued_message_due'::regclass)
-         + pg_stat_get_xact_tuples_returned('outbox.queued_message_due'::regclass);
-END $$;
+-- A constant of type regclass would keep the index's OID, which REINDEX CONCURRENTLY changes.
+CREATE FUNCTION outbox.due_reads() RETURNS bigint LANGUAGE sql VOLATILE
+RETURN pg_catalog.pg_stat_get_xact_blocks_fetched('outbox.queued_message_due'::text::regclass)
+     + pg_catalog.pg_stat_get_xact_tuples_returned('outbox.queued_message_due'::text::regclass);
 COMMENT ON FUNCTION outbox.due_reads IS
 'a running count of the pages and entries that this session has read in the index of due messages';
 
@@ -254,22 +257,29 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
 SET plan_cache_mode = force_generic_plan SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 #variable_conflict use_variable
 DECLARE
-    q outbox.queue := outbox.own_queue(caller, queue);
     taken record;
     successor bigint;
-    ignored text;
 BEGIN
-    IF event_id IS NULL THEN
-        RAISE null_value_not_allowed USING MESSAGE = 'event_id must not be null';
-    ELSIF current_setting('outbox_receive.called', true) = 'on' THEN
-        RAISE invalid_transaction_state
-            USING MESSAGE = 'outbox.take() cannot run in the transaction of outbox.receive()',
-            DETAIL = 'A rollback would undo the count of attempts.', HINT = 'Commit after outbox.receive().';
-    END IF;
-    ignored := pg_advisory_xact_lock_shared(outbox.queue_lock_key(q.id));
-    DELETE FROM outbox.queued_message m WHERE m.queue = q.id AND m.event_id = event_id AND m.leased AND NOT m.behind
-    RETURNING m.order_key, m.id, m.subscription, CASE WHEN m.attempts = 1 THEN m.due_at END AS lease_end INTO taken;
+    -- The subquery runs first, so the queue is locked before the message.
+    DELETE FROM outbox.queued_message m
+    WHERE m.event_id = event_id AND m.leased AND NOT m.behind AND m.queue = (
+        SELECT q.id FROM outbox.queue q
+        WHERE q.name = queue COLLATE "C"
+          AND CASE WHEN outbox.may_handle(caller, q.role)
+                        AND current_setting('outbox_receive.called', true) IS DISTINCT FROM 'on'
+                   THEN pg_advisory_xact_lock_shared(outbox.queue_lock_key(q.id)) IS NOT NULL END)
+    RETURNING m.order_key, m.id, CASE WHEN m.attempts = 1 THEN m.due_at END AS lease_end,
+              outbox.count_for_queue(m.subscription, 'applied')
+    INTO taken;
     IF NOT FOUND THEN
+        PERFORM outbox.own_queue(caller, queue);
+        IF event_id IS NULL THEN
+            RAISE null_value_not_allowed USING MESSAGE = 'event_id must not be null';
+        ELSIF current_setting('outbox_receive.called', true) = 'on' THEN
+            RAISE invalid_transaction_state
+                USING MESSAGE = 'outbox.take() cannot run in the transaction of outbox.receive()',
+                DETAIL = 'A rollback would undo the count of attempts.', HINT = 'Commit after outbox.receive().';
+        END IF;
         RAISE SQLSTATE 'OBQ01' USING MESSAGE = format('event %s cannot be taken from queue "%s"', event_id, queue),
             DETAIL = 'It is already handled, parked or removed, or it was not received.',
             HINT = 'Roll back, and go on with the next message.';
@@ -283,7 +293,6 @@ BEGIN
             due_at = greatest(clock_timestamp(), CASE WHEN m.leased THEN taken.lease_end END)
         WHERE m.order_key = taken.order_key AND m.id = successor;
     END IF;
-    ignored := outbox.count_for_queue(taken.subscription, 'applied');
 END $$;
 COMMENT ON FUNCTION outbox.take_for IS 'what outbox.take() does, for a caller whose rights it checks';
 

@@ -9,7 +9,8 @@ BEGIN
         WHERE p.oid = 'outbox.take(text, uuid)'::pg_catalog.regprocedure AND a.grantee <> p.proowner
     LOOP
         EXECUTE pg_catalog.format(
-            'GRANT EXECUTE ON FUNCTION outbox.refuse_commit, outbox.begin_attempt, outbox.give_back_many, '
-            'outbox.running_attempts, outbox.terminate_attempts, outbox.may_listen TO %s', handler);
+            'GRANT EXECUTE ON FUNCTION outbox.attempt_lock_key, outbox.refuse_commit, outbox.begin_attempt, '
+            'outbox.give_back_many, outbox.running_attempts, outbox.terminate_attempts, outbox.may_listen TO %s',
+            handler);
     END LOOP;
 END $$;
