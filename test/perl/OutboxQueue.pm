@@ -19,7 +19,7 @@ use OutboxTest;
 use Test::More;
 
 our @EXPORT = qw(prepare_queue new_queue app app_session put enqueue stored id_of receive take give_back snooze
-  drain effects is_waiting flood sql error_of run_with_kit with_kit queue_server relay_node);
+  drain effects is_waiting flood sql error_of run_with_kit with_kit queue_server relay_node check_library_calls);
 
 my ($node, $db, $with_kit, $relay_node);
 
@@ -187,6 +187,36 @@ sub effects { return sql(q{SELECT string_agg(name, ' ' ORDER BY n) FROM effects}
 
 # Handles all that is due, and returns the effects so far.
 sub drain { app(q{CALL drain('billing')}); return effects() }
+
+# Calls each function of a library once, as "app" and as this reader. The queue must have no message that is due.
+sub check_library_calls
+{
+	my ($when, $reader) = @_;
+	my $id = id_of('library/1');
+	my $release = q{json_build_array(json_build_object('event_id', event_id, 'attempt', 1, 'outcome', 'release'))};
+
+	local $Test::Builder::Level = $Test::Builder::Level + 1;
+	put('library/1');
+	is(app(<<"SQL"), "t\n1\nlibrary\n7\n0", "$when: a consumer can make the calls of a library");
+SELECT outbox.may_listen();
+SELECT outbox.give_back_many('billing', ${release}::text) FROM outbox.receive('billing');
+SELECT aggregate_id FROM outbox.receive('billing');
+BEGIN;
+SELECT FROM outbox.begin_attempt('billing', ARRAY[$id], 7) \\gset
+SELECT attempt_key FROM outbox.running_attempts('{7}');
+CLOSE outbox_seal;
+COMMIT;
+SELECT outbox.terminate_attempts('{7}');
+SQL
+	is(sql(<<"SQL"), 'listed', "$when: a reader can list its transaction's events");
+BEGIN;
+SELECT outbox.enqueue('order', 'listed', '1', '{}') \\gset
+SET ROLE $reader;
+SELECT aggregate_id FROM outbox.enqueued_events();
+ROLLBACK;
+SQL
+	return;
+}
 
 # Waits until a statement that contains the text waits for a lock.
 sub is_waiting

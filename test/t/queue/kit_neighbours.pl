@@ -139,6 +139,7 @@ use_node($node, 'shop');
 
 my ($move) = grep { /outbox_kit/ } map { $_->{text} } blocks('docs/upgrading.md');
 
+sql(q{CREATE ROLE auditor; SELECT outbox.grant_reader('auditor')});
 end_lease($node);
 like(sql($move =~ s/^.*source_move_events.*\n//mr =~ s/COMMIT;/SELECT durable FROM outbox.subscriptions; ROLLBACK;/r),
 	qr/^billing$/m, 'without the step for the events, the move still takes the queues along');
@@ -152,6 +153,7 @@ ok(wait_until(60, sub { drain() =~ m{^(?=.*d/1)(?=.*b/1.*b/2.*b/3)(\S+ ?){4}$} }
 	'the extension goes on with the stored messages, and at the same position')
   or diag(effects());
 is(sql('SELECT duplicates, missed, doubts FROM outbox.subscriptions'), '0|0|0', 'nothing is repeated or missed');
+check_library_calls('after the move', 'auditor');
 
 check_no_crash($node);
 done_testing();

@@ -1,0 +1,7 @@
+# attempts.pl, on a managed database.
+use strict;
+use warnings;
+
+use OutboxQueue;
+
+run_with_kit('attempts.pl');
