@@ -244,14 +244,16 @@ sub _can
 	return !$cannot_pass{$case};
 }
 
-# The first attempt has these steps, and the second has none.
+# The first attempt has these steps, and the second only waits. A client can wrap the refusal, so the recorded error
+# is judged, which has its causes.
 sub _check_refused
 {
 	my ($workers, $case, @steps) = @_;
 
-	$_->put("$case/1", \@steps, []) foreach @$workers;
-	eventually($workers, "$case fails its attempt",
-		sub { $_->have_left("$case/1") && grep { $_->{error} =~ /transaction/i } $_->log_of("$case/1") });
+	$_->put("$case/1", \@steps, [ step(wait => $case) ]) foreach @$workers;
+	eventually($workers, "$case fails its attempt", sub { $_->are(q{last_error ILIKE '%transaction%'}, "$case/1") });
+	$_->open_gate($case) foreach @$workers;
+	eventually($workers, '... and is retried', sub { $_->have_left("$case/1") });
 	each_is($workers, '... and leaves nothing', sub { $_->effects_of($case) }, 'nothing, 0 events');
 	return;
 }
