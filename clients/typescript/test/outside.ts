@@ -3,6 +3,8 @@
 import assert from 'node:assert/strict'
 import { AsyncResource } from 'node:async_hooks'
 import { once } from 'node:events'
+import { mkdtemp, rm, writeFile } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
 import { describe, it, type TestContext } from 'node:test'
 import { PrismaPg } from '@prisma/adapter-pg'
 import pg from 'pg'
@@ -249,6 +251,18 @@ function ofPostgres() {
 		await isRefused<Sql>(t, clients.postgres, (f, sql) => reserving(sql, own => own.unsafe(insert(f, 'reserved'))))
 		await isRefused<Sql>(t, clients.postgres, (f, sql) =>
 			sql.begin('read write', tx => [tx.unsafe(insert(f, 'list'))]))
+	})
+
+	it('postgres.js: refuses a file of SQL on the root, unless it is meant', async t => {
+		const folder = await mkdtemp(`${tmpdir()}/outbox-`)
+
+		async function runFile(f: Fixture, sql: Sql): Promise<void> {
+			await writeFile(`${folder}/write.sql`, insert(f, 'file'))
+			await sql.file(`${folder}/write.sql`)
+		}
+		t.after(() => rm(folder, { recursive: true }))
+		await isRefused(t, clients.postgres, runFile, /file\(\) outside its transaction/)
+		await passes<Sql>(t, clients.postgres, ['file'], (f, sql) => outsideTransaction(() => runFile(f, sql)))
 	})
 
 	it('postgres.js: lets a handler read with a cursor, a stream and a reserved connection', t =>

@@ -17,6 +17,7 @@ interface Query extends PromiseLike<unknown> {
 
 interface Sql {
 	unsafe(text: string): Query
+	file(...parameters: unknown[]): Query
 }
 
 type Reserved = Sql & { release(): void }
@@ -26,6 +27,9 @@ interface Root extends Sql {
 	reserve(): Promise<Reserved>
 	begin(...parameters: [Work] | [string, Work]): Promise<unknown>
 }
+
+const FILE_OUTSIDE = 'a handler has called file() outside its transaction, so a retry could repeat a write. ' +
+	"Use the handler's transaction, or wrap the call in outsideTransaction() if you mean it"
 
 /** For the handler of a root or of a reserved connection: takes a query over, and returns whether it has. */
 const interceptors = new WeakMap<Send, (query: Query) => boolean>()
@@ -42,6 +46,25 @@ function intercept(sql: Sql, interceptor: (query: Query) => boolean): void {
 	wrappedClasses.add(prototype)
 	prototype.run = function () {
 		if (!interceptors.get(this.handler)?.(this)) run.call(this)
+	}
+}
+
+/** The query of a file has a handler of its own, which cannot be led to another connection. */
+function refuseFiles(sql: Sql, root: Root): void {
+	const file = sql.file.bind(sql)
+
+	function refuse(query: Query): boolean {
+		const handler = handlerOn(root)
+
+		if (handler) query.reject(handler.refuse(new Error(FILE_OUTSIDE)))
+		return handler !== undefined
+	}
+
+	sql.file = (...parameters) => {
+		const query = file(...parameters)
+
+		interceptors.set(query.handler, refuse)
+		return query
 	}
 }
 
@@ -117,6 +140,7 @@ function interceptReservations(sql: Root, reserve: Root['reserve']): void {
 		const reservation = new Reservation(reserved)
 
 		reserved.release = () => reservation.release()
+		refuseFiles(reserved, sql)
 		intercept(reserved, query => {
 			reservation.run(handlerOn(sql), query)
 			return true
@@ -168,6 +192,7 @@ export function guardPostgres(sql: unknown): object[] {
 		interceptQueries(root, reserve)
 		interceptReservations(root, reserve)
 		interceptTransactions(root)
+		refuseFiles(root, root)
 	}
 	return [root]
 }
