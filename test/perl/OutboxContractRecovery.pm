@@ -148,7 +148,7 @@ sub _check_former_primary
 	$other->promote;
 	$proxy->target($other->port);
 	$node->safe_psql('postgres', q{SELECT pg_terminate_backend(pid) FROM pg_stat_activity
-		WHERE usename LIKE 'login%' AND query LIKE '%outbox.listen(%'});
+		WHERE usename LIKE 'login%' AND (query LIKE '%outbox.listen(%' OR query LIKE 'LISTEN %')});
 	eventually($workers, 'a listener connects to a read-only server', sub {
 		my $login = _login_of($_->label);
 

@@ -161,19 +161,14 @@ BATCH_LEASE = 60
 
 
 def receive(queue: str, count: int, *, as_batch: bool) -> Statement:
-    """Its rows have the fields of a Message.
-
-    The server checks the conditions once, before it calls the function. On a standby, that would only find nothing,
-    so the second condition fails there like a write.
-    """
+    """Its rows have the fields of a Message. The server checks the condition once, before it calls the function."""
     function, lease = ("receive_many", BATCH_LEASE) if as_batch else ("receive", _LEASE)
     sql = f"""
         SELECT event_id::text, event_type, aggregate_type, aggregate_id, aggregate_version, subject, attempt,
             coalesce(headers, jsonb_build_object())::text, payload::text,
             CASE WHEN payload IS NULL THEN encode(data, 'hex') END
         FROM outbox.{function}({{}}, {{}}::integer, '{lease} s')
-        WHERE (SELECT set_config('lock_timeout', '1s', true)) IS NOT NULL
-            AND (SELECT CASE WHEN pg_is_in_recovery() THEN pg_current_xact_id() END) IS NULL"""
+        WHERE (SELECT set_config('lock_timeout', '1s', true)) IS NOT NULL"""
     return Statement(sql, [queue, str(count)])
 
 
@@ -182,17 +177,10 @@ def give_back_many(queue: str, messages: Sequence[Mapping[str, object]]) -> Stat
     return Statement("SELECT outbox.give_back_many({}, {})", [queue, json.dumps(messages)])
 
 
-# Whether a worker's functions exist, whether the role may call them, and the role as a literal.
-# listen() is not among them, because a worker can poll. The catalog also answers a role that may not use the schema.
-ACCESS = Statement("""
-    SELECT count(oid) = count(*),
-        has_schema_privilege('outbox', 'USAGE') AND bool_and(has_function_privilege(oid, 'EXECUTE')),
-        quote_literal(current_user)
-    FROM unnest(ARRAY['receive', 'receive_many', 'begin_attempt', 'take', 'take_many', 'give_back_many', 'give_back',
-        'park_message', 'snooze_message', 'running_attempts', 'terminate_attempts', 'may_listen']) AS needed
-    LEFT JOIN pg_proc ON proname = needed AND pronamespace = 'outbox'::regnamespace""")
-
+# It fails if the database is too old for a worker, or if the role may not call all functions of one.
 MAY_LISTEN = Statement("SELECT outbox.may_listen()")
+
+ROLE_AS_LITERAL = Statement("SELECT quote_literal(current_user)")
 
 IS_READ_COMMITTED = Statement("SELECT current_setting('default_transaction_isolation') = 'read committed'")
 
