@@ -34,8 +34,8 @@ start_consumer() {
 	if [ "$2" = typescript ]; then
 		node "$QUEUES/handlers.mjs" "$durable" "$1" "$3" &
 	else
-		PYTHONPATH=$WORK/src/clients/python/src:$WORK "$python" "$WORK/src/clients/python/bench/handlers.py" \
-			"$durable" "$@" &
+		PYTHONPATH=${python_sources:-$WORK/src}/clients/python/src:$WORK "$python" \
+			"$WORK/src/clients/python/bench/handlers.py" "$durable" "$@" &
 	fi
 	consumer=$!
 }

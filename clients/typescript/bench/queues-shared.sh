@@ -11,16 +11,15 @@ ORDER_MS=10
 
 count_deadlocks() { grep -c 'ERROR:  deadlock detected' "$PG_DATA/server.log" || true; }
 
-# with_shared_rows FIGURE KIND: records the rate, and the deadlocks in the server's log.
+# with_shared_rows FIGURE KIND [CLIENT]: records the rate, and the deadlocks in the server's log.
 with_shared_rows() {
 	local before
 	before=$(count_deadlocks)
-	from_nats "$1" order "$ORDERS" "$2" 0
+	from_nats "$1" order "$ORDERS" "${@:2}" 0
 	record "$1_deadlocks" $(($(count_deadlocks) - before))
 }
 
-run_queues_shared() {
-	install_handlers
+prepare_shared_rows() {
 	start_tree
 	sql <<-SQL
 		CREATE TABLE stock AS SELECT product, 0 AS sold FROM generate_series(0, $PRODUCTS - 1) product;
@@ -32,6 +31,11 @@ run_queues_shared() {
 		END \$\$;
 	SQL
 	send_events order "$ORDERS" "$ORDERS"
+}
+
+run_queues_shared() {
+	install_handlers
+	prepare_shared_rows
 	each_round in_turns 'with_shared_rows singly queue' 'with_shared_rows shared batches'
 	record_ratios ratio singly shared
 }
