@@ -28,6 +28,6 @@ export function refuseLeftovers(text: string): void {
 	for (const { words } of statementsOf(text)) {
 		const [, what, remedy] = REMEDIES.find(([statement]) => statement.test(words)) ?? []
 
-		if (what) throw new Error(`${what} would outlast the handler's transaction, and reach other messages: ${remedy}`)
+		if (what) throw new Error(`${what} would outlast the handler's transaction: ${remedy}`)
 	}
 }
