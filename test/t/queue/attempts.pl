@@ -11,7 +11,7 @@ use OutboxTest;
 use Test::More;
 
 my $TRACE = '00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01';
-my @printed = grep { $_->{language} eq 'sql' } blocks('docs/library-authors.md');
+my @printed = grep { $_->{language} ne 'json' } blocks('docs/library-authors.md');
 my ($START, $RECEIVE, $BEGIN, $COMMIT, $FAIL, $TERMINATE, $RUNNING) = map { $_->{text} =~ s/;\s*\z//r } @printed;
 my $node = queue_server(extra => 'outbox.workers = 0');
 my ($login, $slot, $control);

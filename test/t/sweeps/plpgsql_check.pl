@@ -19,11 +19,9 @@ my @ACCEPTED = (
 	# Released functions have an argument of this name.
 	qr/: warning: name of parameter "table" is reserved keyword/,
 	# Handlers call these for each message, and an assignment is much cheaper than PERFORM.
-	qr/^(?:receive|take)_for, .*never read variable "ignored"/,
+	qr/^(?:receive_for|begin_attempt|take), .*never read variable "ignored"/,
 	# For the same reason, in the call that a sidecar makes for each page.
 	qr/^source_next, .*never read variable "ignored"/,
-	# The kit's version does nothing.
-	qr/^count_for_queue: warning extra: unused parameter/,
 	# This statement runs only where Citus is installed.
 	qr/^citus_tables, .*"pg_catalog.pg_dist_partition" does not exist/,
 );
