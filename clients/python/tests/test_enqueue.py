@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session
 
 import pg_outbox.django
 import pg_outbox.sqlalchemy
-from pg_outbox import OutsideTransaction, outside, outside_transaction
+from pg_outbox import OutsideTransaction, outside
 from pg_outbox.psycopg import aenqueue, enqueue, enqueued_events
 
 
@@ -52,12 +52,11 @@ def test_a_rollback_takes_the_event_along():
         assert not stored(connection, event_id)
 
 
-@pytest.mark.parametrize("meant", [outside_transaction, outside])
-def test_an_event_without_a_transaction_must_be_meant(meant):
+def test_an_event_without_a_transaction_must_be_meant():
     with psycopg.connect(autocommit=True) as connection:
         with pytest.raises(OutsideTransaction):
             enqueue(connection, "order", 7, "placed", {})
-        with meant():
+        with outside():
             assert stored(connection, enqueue(connection, "order", 7, "placed", {}))
 
 

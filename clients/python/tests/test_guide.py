@@ -90,7 +90,7 @@ def test_a_handler_and_its_callback_have_the_tenant_of_their_event(shop, monkeyp
 def test_a_meant_write_outlasts_its_failed_attempt(shop, other_database, django_db_blocker):
     """The name Invoice is missing, so the handler fails after its write."""
     billing = Queue(shop.queue)
-    code = printed("outside_transaction").replace('"audit"', '"other"').replace('"disputed"', '"placed"')
+    code = printed("with outside()").replace('"audit"', '"other"').replace('"disputed"', '"placed"')
     exec(code, {"billing": billing, "Review": DjangoEffect})
     shop.put("1")
     with django_db_blocker.unblock():

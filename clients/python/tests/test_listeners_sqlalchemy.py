@@ -6,7 +6,7 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, sessionmaker
 from sqlalchemy_models import Effect
 
-from pg_outbox import outside_transaction
+from pg_outbox import outside
 from pg_outbox.sqlalchemy import AsyncQueue, Queue
 
 
@@ -191,7 +191,7 @@ def test_a_meant_write_to_another_database_after_the_last_commit_is_kept(shop, e
     @queue.on("placed")
     def handle(event, session):
         session.commit()
-        with outside_transaction():
+        with outside():
             session.connection(bind_arguments={"bind": other}).execute(insert(Effect).values(name="other"))
 
     shop.put("1")

@@ -9,7 +9,7 @@ from django.db import connection, connections, transaction
 from django.db.models.signals import post_save, pre_save
 from django_models import Effect
 
-from pg_outbox import outside_transaction
+from pg_outbox import outside
 from pg_outbox.django import Queue
 
 
@@ -31,7 +31,7 @@ def test_a_write_to_another_database_needs_outside(shop, other_database, setting
 
     @queue.on("placed")
     def handle(event):
-        with outside_transaction() if event.aggregate_id == "declared" else nullcontext():
+        with outside() if event.aggregate_id == "declared" else nullcontext():
             Effect.objects.create(name=event.aggregate_id)
 
     shop.put("unaware", "declared")

@@ -20,7 +20,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy_models import Effect
 
 import pg_outbox.psycopg
-from pg_outbox import OutsideTransaction, django, outside_transaction
+from pg_outbox import OutsideTransaction, django, outside
 from pg_outbox.sqlalchemy import AsyncQueue, Queue
 
 # Only the server can tell that this statement writes.
@@ -46,7 +46,7 @@ def names_in(connection):
 
 
 def meant_if_named(event):
-    return outside_transaction() if event.aggregate_id == "meant" else nullcontext()
+    return outside() if event.aggregate_id == "meant" else nullcontext()
 
 
 def check_only_the_meant_write(shop, queue, database=None):
@@ -55,7 +55,7 @@ def check_only_the_meant_write(shop, queue, database=None):
     shop.work(queue)
     assert names_in(database or shop.connection) == ["meant"]
     errors = shop.errors()
-    assert {name: "outside_transaction()" in error for name, error in errors.items()} == {
+    assert {name: "outside()" in error for name, error in errors.items()} == {
         "careless": True,
         "catches": True,
     }
@@ -300,7 +300,7 @@ def test_django_reads_anywhere_and_writes_after_the_commit(shop, other_database)
             with suppress(Exception), transaction.atomic("other"):
                 connections["other"].cursor().execute("SELECT 1 / 0")
             seen.append(others.count())
-            with outside_transaction():
+            with outside():
                 others.create(name="meant")
         transaction.on_commit(lambda: others.create(name="on_commit"))
 
@@ -315,9 +315,9 @@ def test_a_hook_can_mean_the_writes_of_a_whole_queue_but_the_code_that_starts_it
     queue = django.Queue(shop.queue)
     queue.on("placed")(lambda event: DjangoEffect.objects.using("other").create(name="1"))
     if is_meant:
-        queue.around(lambda event: outside_transaction())
+        queue.around(lambda event: outside())
     shop.put("1")
-    with outside_transaction():
+    with outside():
         shop.work(queue)
     assert (names_in(other_database), list(shop.errors())) == ((["1"], []) if is_meant else ([], ["1"]))
 

@@ -176,7 +176,7 @@ class Run:
                 value = self.event.payload.value if step.do == "echo" else math.nan
                 await self.client.enqueue("invoice", self.event.aggregate_id, step.text, {"value": value})
             case "meant":
-                with pg_outbox.outside_transaction():
+                with pg_outbox.outside():
                     await self.all_of(step.steps)
             case "request":
                 await self.branches.request(self.in_request(step.steps))

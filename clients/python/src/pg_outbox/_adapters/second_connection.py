@@ -11,7 +11,7 @@ from .._executor.attempt import Attempt, Stage, current_attempt
 
 T = TypeVar("T")
 
-OWN_HANDLE = "pass the handler's connection, or enqueue inside pg_outbox.outside_transaction()"
+OWN_HANDLE = "pass the handler's connection, or enqueue inside pg_outbox.outside()"
 
 # The server refuses a write with the first of these, and a command such as VACUUM with the second.
 _REFUSED_AS_WRITE = ("25006", "25001")

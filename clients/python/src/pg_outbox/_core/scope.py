@@ -10,7 +10,7 @@ is_outside = ContextVar("outbox_outside", default=False)
 
 
 @contextmanager
-def outside_transaction() -> Iterator[None]:
+def outside() -> Iterator[None]:
     """Allows an event without a transaction, and in a handler a write on a second connection, which a retry repeats.
 
     It moves nothing out of the transaction: a write on the handler's own connection stays there.
@@ -22,14 +22,9 @@ def outside_transaction() -> Iterator[None]:
         is_outside.reset(token)
 
 
-# The same call under its short name.
-outside = outside_transaction
-
-
 def refuse_event(advice: str) -> None:
-    """Call it for an event without a transaction. It returns only inside outside_transaction()."""
+    """Call it for an event without a transaction. It returns only inside outside()."""
     if not is_outside.get():
         raise OutsideTransaction(
-            f"an event needs the transaction of the change that it reports: {advice}, "
-            "or use pg_outbox.outside_transaction()"
+            f"an event needs the transaction of the change that it reports: {advice}, or use pg_outbox.outside()"
         )

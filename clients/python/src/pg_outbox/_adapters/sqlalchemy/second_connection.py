@@ -10,7 +10,7 @@ from ..._core.sql import is_write
 from ..second_connection import attempt_bypassed_by, guarding_attempt, refusal, run_read_only
 from .binds import commits_itself
 
-OWN_SESSION = "use the handler's session and the queue's engine, or write and flush in pg_outbox.outside_transaction()"
+OWN_SESSION = "use the handler's session and the queue's engine, or write and flush in pg_outbox.outside()"
 
 
 def _listen(name: str) -> None:
