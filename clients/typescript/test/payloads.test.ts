@@ -62,8 +62,10 @@ describe('a payload', () => {
 		const f = await begin(t)
 		const enqueue = (value: unknown) =>
 			f.client.transaction(tx => f.outbox.enqueue(tx, f.event('a/placed', { value })))
-		const lossy = [NaN, -Infinity, 2 ** 53, 1e21, 1n, new Map([[1, 2]]), new Set([1]), new Date(NaN), /a/, [undefined],
-			[() => 1], new Error('no'), Promise.resolve(1), new Uint8Array(1), new URLSearchParams('a=b')]
+		const lossy = [
+			NaN, -Infinity, 2 ** 53, 1e21, 1n, new Map([[1, 2]]), new Set([1]), new Date(NaN), /a/, [undefined],
+			[() => 1], new Error('no'), Promise.resolve(1), new Uint8Array(1), new URLSearchParams('a=b'),
+		]
 
 		for (const value of lossy) await assert.rejects(enqueue(value), /TypeError: the payload .* at "(value|0)"/)
 		await assert.rejects(f.outbox.putMessage(f.queue, f.event('a/placed', NaN)), TypeError)

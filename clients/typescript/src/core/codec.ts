@@ -18,7 +18,8 @@ function significantDigitsOf(number: string): string {
 function wouldBeRounded(token: string): boolean {
 	const number = Number(token)
 
-	return Math.abs(number) > Number.MAX_SAFE_INTEGER || significantDigitsOf(String(number)) !== significantDigitsOf(token)
+	if (Math.abs(number) > Number.MAX_SAFE_INTEGER) return true
+	return significantDigitsOf(String(number)) !== significantDigitsOf(token)
 }
 
 /** Parses JSON that PostgreSQL has printed. A number that would be rounded becomes a string, as in node-postgres. */
