@@ -3388,6 +3388,81 @@ END $$;
 CREATE OR REPLACE FUNCTION outbox.due_reads() RETURNS bigint LANGUAGE sql VOLATILE
 RETURN pg_catalog.pg_stat_get_xact_blocks_fetched('outbox.queued_message_due'::text::regclass)
      + pg_catalog.pg_stat_get_xact_tuples_returned('outbox.queued_message_due'::text::regclass);
+CREATE OR REPLACE FUNCTION outbox.receive_for(caller oid, queue text, batch_size integer, lease interval)
+RETURNS SETOF outbox.message LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off AS $$
+DECLARE
+    q outbox.queue;
+    is_testing boolean := outbox.queue_is_testing();
+    began timestamptz := clock_timestamp();
+    bookmark json;
+    expiry timestamptz;
+    reads bigint := outbox.due_reads();
+    leased record;
+    m outbox.message;
+    ignored text;
+BEGIN
+    SELECT * INTO q FROM outbox.queue t
+    WHERE t.name = queue COLLATE "C" AND outbox.may_handle(caller, t.role)
+      AND NOT EXISTS (SELECT FROM outbox.subscription s WHERE s.durable = t.name AND s.paused OFFSET 0);
+    IF NOT FOUND THEN
+        -- This fails, unless the queue is only paused.
+        PERFORM outbox.own_queue(caller, queue);
+    END IF;
+    IF (batch_size BETWEEN 1 AND 1000 AND lease BETWEEN '0' AND '1 day') IS NOT TRUE THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'an argument is null or out of its range',
+            DETAIL = 'batch_size must be 1 to 1000, and lease 0 to 1 day.';
+    ELSIF NOT is_testing AND pg_current_xact_id_if_assigned() IS NOT NULL THEN
+        RAISE invalid_transaction_state USING MESSAGE = 'outbox.receive() needs a transaction of its own',
+            DETAIL = 'A rollback would undo its count of attempts.',
+            HINT = 'Commit first. In a test that is rolled back, use SET LOCAL outbox.queue_testing = on.';
+    ELSIF q.id IS NULL OR NOT is_testing AND outbox.queue_hindrance() IS NOT NULL THEN
+        RETURN;
+    END IF;
+    bookmark := nullif(current_setting('outbox_receive.bookmark_' || q.id::text, true), '');
+    IF bookmark IS NOT NULL THEN
+        expiry := bookmark ->> 1;
+        IF expiry NOT BETWEEN began AND began + interval '10 s' THEN
+            expiry := NULL;
+        END IF;
+    END IF;
+    leased := outbox.lease_queued(
+        q, batch_size, lease, CASE WHEN expiry IS NULL THEN '-infinity' ELSE (bookmark ->> 0)::timestamptz END);
+    IF expiry IS NOT NULL OR outbox.due_reads() - reads > 200 + 4 * batch_size THEN
+        -- The bookmark stays before the messages that may have been left out to wait for their turn.
+        leased.place := coalesce((
+            SELECT w.due_at FROM outbox.queued_message w
+            WHERE w.queue = q.id AND w.attempts IN (2, q.max_attempts - 1)
+              AND w.last_error IN (outbox.lapsed_error(), outbox.overdue_error())
+              AND w.due_at <= leased.place
+              AND w.due_at >= CASE WHEN expiry IS NULL THEN '-infinity' ELSE (bookmark ->> 0)::timestamptz END
+            ORDER BY w.due_at LIMIT 1), leased.place);
+        expiry := coalesce(expiry, began + least(100 * (clock_timestamp() - began), '10 s'));
+        ignored := set_config('outbox_receive.bookmark_' || q.id::text,
+                              json_build_array(leased.place, expiry)::text, false);
+    END IF;
+    IF NOT is_testing AND pg_current_xact_id_if_assigned() IS NOT NULL THEN
+        -- A crash of the server would lose the count of an attempt that has caused it. So the attempts that can follow
+        -- a crash are flushed: a session's first one, and each repeated one.
+        IF (leased.messages[1]).attempt > 1
+            OR leased.messages IS NOT NULL AND current_setting('outbox_receive.has_leased', true) IS DISTINCT FROM 'on'
+        THEN
+            ignored := set_config('synchronous_commit', 'local', true)
+                    || set_config('outbox_receive.has_leased', 'on', false);
+        ELSE
+            ignored := set_config('synchronous_commit', 'off', true);
+        END IF;
+        ignored := set_config('outbox_receive.called', 'on', true);
+        IF leased.messages IS NOT NULL AND (began - q.received_at BETWEEN '0' AND '5 s') IS NOT TRUE THEN
+            UPDATE outbox.queue t SET received_at = began
+            WHERE t.id = (SELECT o.id FROM outbox.queue o WHERE o.id = q.id FOR NO KEY UPDATE SKIP LOCKED);
+        END IF;
+    END IF;
+    FOREACH m IN ARRAY coalesce(leased.messages, '{}') LOOP
+        RETURN NEXT m;
+    END LOOP;
+END $$;
 CREATE OR REPLACE FUNCTION outbox.take_for(caller oid, queue text, event_id uuid) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
 SET plan_cache_mode = force_generic_plan SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off AS $$

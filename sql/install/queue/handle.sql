@@ -188,17 +188,23 @@ RETURNS SETOF outbox.message LANGUAGE plpgsql VOLATILE SET search_path = pg_cata
 SET plan_cache_mode = force_generic_plan SET jit = off
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off AS $$
 DECLARE
-    q outbox.queue := outbox.own_queue(caller, queue);
+    q outbox.queue;
     is_testing boolean := outbox.queue_is_testing();
     began timestamptz := clock_timestamp();
-    bookmark_name text := 'outbox_receive.bookmark_' || q.id::text;
-    bookmark json := nullif(current_setting(bookmark_name, true), '');
-    expiry timestamptz := bookmark ->> 1;
+    bookmark json;
+    expiry timestamptz;
     reads bigint := outbox.due_reads();
     leased record;
     m outbox.message;
     ignored text;
 BEGIN
+    SELECT * INTO q FROM outbox.queue t
+    WHERE t.name = queue COLLATE "C" AND outbox.may_handle(caller, t.role)
+      AND NOT EXISTS (SELECT FROM outbox.subscription s WHERE s.durable = t.name AND s.paused OFFSET 0);
+    IF NOT FOUND THEN
+        -- This fails, unless the queue is only paused.
+        PERFORM outbox.own_queue(caller, queue);
+    END IF;
     IF (batch_size BETWEEN 1 AND 1000 AND lease BETWEEN '0' AND '1 day') IS NOT TRUE THEN
         RAISE invalid_parameter_value USING MESSAGE = 'an argument is null or out of its range',
             DETAIL = 'batch_size must be 1 to 1000, and lease 0 to 1 day.';
@@ -206,13 +212,15 @@ BEGIN
         RAISE invalid_transaction_state USING MESSAGE = 'outbox.receive() needs a transaction of its own',
             DETAIL = 'A rollback would undo its count of attempts.',
             HINT = 'Commit first. In a test that is rolled back, use SET LOCAL outbox.queue_testing = on.';
-    ELSIF NOT is_testing AND outbox.queue_hindrance() IS NOT NULL THEN
-        RETURN;
-    ELSIF EXISTS (SELECT FROM outbox.subscription s WHERE s.durable = q.name AND s.paused) THEN
+    ELSIF q.id IS NULL OR NOT is_testing AND outbox.queue_hindrance() IS NOT NULL THEN
         RETURN;
     END IF;
-    IF expiry NOT BETWEEN began AND began + interval '10 s' THEN
-        expiry := NULL;
+    bookmark := nullif(current_setting('outbox_receive.bookmark_' || q.id::text, true), '');
+    IF bookmark IS NOT NULL THEN
+        expiry := bookmark ->> 1;
+        IF expiry NOT BETWEEN began AND began + interval '10 s' THEN
+            expiry := NULL;
+        END IF;
     END IF;
     leased := outbox.lease_queued(
         q, batch_size, lease, CASE WHEN expiry IS NULL THEN '-infinity' ELSE (bookmark ->> 0)::timestamptz END);
@@ -226,7 +234,8 @@ BEGIN
               AND w.due_at >= CASE WHEN expiry IS NULL THEN '-infinity' ELSE (bookmark ->> 0)::timestamptz END
             ORDER BY w.due_at LIMIT 1), leased.place);
         expiry := coalesce(expiry, began + least(100 * (clock_timestamp() - began), '10 s'));
-        ignored := set_config(bookmark_name, json_build_array(leased.place, expiry)::text, false);
+        ignored := set_config('outbox_receive.bookmark_' || q.id::text,
+                              json_build_array(leased.place, expiry)::text, false);
     END IF;
     IF NOT is_testing AND pg_current_xact_id_if_assigned() IS NOT NULL THEN
         -- A crash of the server would lose the count of an attempt that has caused it. So the attempts that can follow
