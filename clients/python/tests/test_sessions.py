@@ -9,7 +9,9 @@ import psycopg
 import pytest
 from django.db import connection as django_connection
 from django.db import models, transaction
+from django.db.backends.signals import connection_created
 from sqlalchemy import create_engine, event, text
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 from sqlalchemy_models import Effect
 
@@ -32,7 +34,8 @@ def role(shop):
 
 def test_what_connect_has_set_holds_for_each_attempt(shop, role):
     def connect():
-        connection = psycopg.connect(options="-c app.tenant=nobody")
+        connection = psycopg.connect()
+        connection.execute("SELECT set_config(%s, %s, false)", ["app.tenant", "nobody"])
         connection.execute(f"SET ROLE {role}; SET search_path = shop, public")
         return connection
 
@@ -50,12 +53,12 @@ def test_what_connect_has_set_holds_for_each_attempt(shop, role):
 
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
 def test_an_engine_keeps_its_settings_and_its_connection_after_a_failed_flush(shop, role, driver):
-    engine = create_engine(f"postgresql+{driver}://", connect_args={"options": "-c app.tenant=nobody"})
+    engine = create_engine(f"postgresql+{driver}://")
     queue, seen = pg_outbox.sqlalchemy.Queue(shop.queue, sessionmaker(engine)), []
 
     @event.listens_for(engine, "connect")
     def set_up(connection, record):
-        connection.cursor().execute(f"SET ROLE {role}; SET search_path = shop, public")
+        connection.cursor().execute(f"SET ROLE {role}; SET search_path = shop, public; SET\napp.tenant = nobody")
         connection.commit()
 
     @queue.on("placed")
@@ -68,6 +71,52 @@ def test_an_engine_keeps_its_settings_and_its_connection_after_a_failed_flush(sh
     shop.work(queue)
     assert seen == [(role, "shop, public", "nobody", seen[0][3], 0)] * 3
     assert (shop.effects(), sorted(shop.errors())) == (["same"], ["2", "3"])
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
+def test_an_async_engine_keeps_a_custom_setting_of_its_listener(shop, driver):
+    pytest.importorskip(driver)
+    engine = create_async_engine(f"postgresql+{driver}://")
+    queue, seen = pg_outbox.sqlalchemy.AsyncQueue(shop.queue, async_sessionmaker(engine)), []
+
+    @event.listens_for(engine.sync_engine, "connect")
+    def set_up(connection, record):
+        connection.cursor().execute("SET app.tenant = 'nobody'")
+
+    @queue.on("placed")
+    async def handle(event, session):
+        seen.append(await session.scalar(text("SELECT current_setting('app.tenant')")))
+        await session.execute(text("SET app.tenant = 'acme'"))
+
+    shop.put(1, 2)
+    shop.work(queue)
+    assert seen == ["nobody"] * 2
+
+
+def test_django_keeps_the_custom_settings_of_connection_created(shop, django_db_blocker):
+    queue, seen = pg_outbox.django.Queue(shop.queue), []
+    shop.connection.execute(f"""
+        CREATE FUNCTION {shop.queue}() RETURNS text LANGUAGE sql AS $$SELECT set_config('app.region', 'eu', false)$$""")
+
+    def set_up(connection, **_):
+        with connection.cursor() as cursor:
+            cursor.execute(f"SET app.tenant = 'nobody'; SELECT public.{shop.queue}()")
+
+    @queue.on("placed")
+    def handle(event):
+        with django_connection.cursor() as cursor:
+            cursor.execute("SELECT current_setting('app.tenant'), current_setting('app.region')")
+            seen.append(cursor.fetchone())
+            cursor.execute("SET app.tenant = 'acme'; SET app.region = 'us'")
+
+    shop.put(1, 2)
+    connection_created.connect(set_up)
+    try:
+        with django_db_blocker.unblock():
+            shop.work(queue)
+    finally:
+        connection_created.disconnect(set_up)
+    assert seen == [("nobody", "eu")] * 2
 
 
 def test_snoozes_and_halved_batches_cost_no_connection(shop):

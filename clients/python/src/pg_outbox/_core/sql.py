@@ -5,7 +5,7 @@ change those ways.
 """
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Literal, NamedTuple, TypedDict
 from uuid import UUID
@@ -113,14 +113,29 @@ UNSEAL = "CLOSE outbox_seal"
 # A session's advisory locks outlast a rollback. The chain keeps a pooler from giving the session away before their end.
 ROLL_BACK_AND_UNLOCK = "ROLLBACK AND CHAIN; SELECT pg_catalog.pg_advisory_unlock_all()"
 
-# What the application has set on connecting, in the order in which it can be set again.
-# The server does not list custom settings, such as app.tenant.
-SESSION_SETTINGS = Statement("""
-    SELECT name, current_setting(name)
-    FROM (SELECT 'session_authorization', 1
-          UNION ALL SELECT name, 2 FROM pg_settings WHERE source = 'session' AND NOT starts_with(name, 'transaction_')
-          UNION ALL SELECT 'role', 3) AS setting (name, place)
-    ORDER BY place""")
+
+def session_settings(names: Iterable[str]) -> Statement:
+    """Its rows have what the application has set on connecting, in the order in which it can be set again.
+
+    The server does not list custom settings, such as app.region. It looks for them among these names of the
+    application's statements, and in the functions that those call.
+    """
+    sql = """
+        WITH named AS (SELECT json_array_elements_text({}::json) AS name),
+        custom AS (
+            SELECT name FROM named WHERE strpos(name, '.') > 0
+            UNION
+            SELECT (regexp_matches(prosrc, '[[:alnum:]_]+(?:[.][[:alnum:]_]+)+', 'g'))[1] FROM pg_proc
+            WHERE proname = ANY (ARRAY(SELECT regexp_replace(name, '.*[.]', '') FROM named)::name[]))
+        SELECT name, current_setting(name)
+        FROM (SELECT 'session_authorization', 1
+              UNION SELECT name, 2 FROM pg_settings WHERE source = 'session' AND NOT starts_with(name, 'transaction_')
+              UNION SELECT name, 2 FROM custom
+                  WHERE CASE WHEN lower(name) NOT IN (SELECT lower(name) FROM pg_settings)
+                      THEN current_setting(name, true) <> '' END
+              UNION SELECT 'role', 3) AS setting (name, place)
+        ORDER BY place"""
+    return Statement(sql, [json.dumps(list(names), ensure_ascii=False)])
 
 
 def reset_session(settings: Sequence[Sequence[str]]) -> str:
