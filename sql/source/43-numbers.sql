@@ -15,7 +15,19 @@ CREATE OR REPLACE FUNCTION outbox.source_check_numbers() RETURNS void LANGUAGE p
 DECLARE
     highest bigint;
     drawn bigint;
+    keyless text;
 BEGIN
+    -- Each dump begins with these settings. pg_restore --clean drops a table's key, is refused the table, and goes on.
+    IF NOT current_setting('check_function_bodies')::boolean AND NOT current_setting('row_security')::boolean THEN
+        SELECT string_agg(DISTINCT t.tgrelid::regclass::text, ', ') INTO keyless FROM pg_trigger t
+        WHERE t.tgname ~ '^outbox_(capture_[0-9]+_row|adopted)$' AND t.tgparentid = 0
+          AND NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = t.tgrelid AND i.indisprimary);
+        IF keyless IS NOT NULL THEN
+            RAISE object_not_in_prerequisite_state USING MESSAGE = 'a restore cannot publish its rows as events',
+                DETAIL = format('They may be old ones, because these tables have no primary key now: %s.', keyless),
+                HINT = 'Call outbox.uncapture() or outbox.unadopt() for each, and repeat the restore.';
+        END IF;
+    END IF;
     -- Serializable writers that read the newest event would make each other fail. They check only an unused sequence.
     IF current_setting('transaction_isolation') <> 'serializable'
         OR NOT (SELECT s.is_called FROM outbox.source_number s) THEN
@@ -39,7 +51,8 @@ BEGIN
     PERFORM set_config('outbox_source.numbers_checked', 'on', false);
 END $$;
 COMMENT ON FUNCTION outbox.source_check_numbers IS
-'part of outbox.enqueue(): fails if the sequence would give a number that was used before';
+'part of outbox.enqueue(): fails if the sequence would give a number that was used before, or if a restore would
+repeat old rows';
 
 -- Earlier kits went on with such a sequence, and an update must not stop their writers.
 DO $$

@@ -5,6 +5,7 @@ DO $$
 DECLARE
     broken text;
     c record;
+    adopted regclass;
 BEGIN
     IF NOT EXISTS (SELECT FROM outbox.source_version v WHERE v.kit ~ '^1[.]') THEN
         RETURN;
@@ -35,6 +36,20 @@ BEGIN
         RAISE WARNING 'an INSERT into adopted table % now fails if its metadata is invalid', c."table" USING
             DETAIL = 'Its event was sent without that header, subject, content type or time.',
             HINT = 'If its events have had the header outbox-drift, see docs/migrating.md, "New rows".';
+    END LOOP;
+
+    -- outbox.adopt() now refuses this, but the table's INSERTs must go on.
+    FOR adopted IN
+        SELECT a."table" FROM outbox.adoptions a
+        JOIN pg_proc p ON p.oid = a.function
+        JOIN pg_constraint k ON k.conrelid = a."table" AND k.contype = 'p'
+        JOIN pg_attribute f ON f.attrelid = k.conrelid AND f.attnum = k.conkey[1]
+        WHERE a.preset = 'ef-core' AND f.atttypid = 'uuid'::regtype
+          AND strpos(p.prosrc, format('aggregate_id => (%I)::text', f.attname)) = 0
+        ORDER BY 1
+    LOOP
+        RAISE WARNING 'adopted table % has a uuid key, so the events of one save can be out of order', adopted USING
+            HINT = 'Give the table a numeric key, as docs/migrating.md shows under "EF Core".';
     END LOOP;
 
     FOR c IN

@@ -467,21 +467,18 @@ CREATE OR REPLACE FUNCTION outbox.adoption_valid_metadata(
     not_before timestamptz, payload_size integer)
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    trace jsonb;
     detail text;
 BEGIN
     -- Npgsql writes a DateTime that was never set as -infinity.
     IF NOT isfinite(occurred_at::timestamptz) THEN
         occurred_at := NULL;
     END IF;
-    IF jsonb_typeof(headers::jsonb) = 'object' THEN
-        headers := (SELECT jsonb_object_agg(h.key, h.value) FROM jsonb_each_text(headers::jsonb) h WHERE h.value <> '');
-    END IF;
     -- W3C's Trace Context tells a receiver to ignore an invalid trace, which may have come with any request.
-    trace := jsonb_build_object('traceparent', headers::jsonb -> 'traceparent',
-                                'tracestate', headers::jsonb -> 'tracestate');
-    IF outbox.adoption_complaint(trace::text) IS NOT NULL THEN
-        headers := headers::jsonb - '{traceparent, tracestate}'::text[];
+    IF jsonb_typeof(headers::jsonb) = 'object' THEN
+        SELECT jsonb_object_agg(h.key, h.value) INTO headers FROM jsonb_each_text(headers::jsonb) h
+        WHERE h.value <> '' AND CASE WHEN lower(h.key) IN ('traceparent', 'tracestate')
+                                     THEN outbox.adoption_complaint(jsonb_build_object(h.key, h.value)::text) IS NULL
+                                     ELSE true END;
     END IF;
     PERFORM outbox.adoption_check(headers::jsonb, subject, content_type, occurred_at::timestamptz, not_before,
                                   payload_size);
@@ -2084,8 +2081,6 @@ CREATE OR REPLACE FUNCTION outbox.rule_save_for(caller oid, kind text, target re
 RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     rule_id bigint;
-    last_id bigint;
-    replaced bigint;
     removed bigint;
     exposed text;
     former  jsonb;
@@ -2126,14 +2121,6 @@ BEGIN
         RAISE wrong_object_type USING MESSAGE = format('%s is not a table', target),
             HINT = 'Give a table or a partitioned table.';
     END IF;
-    -- The view reads the transaction's snapshot, and pg_get_triggerdef() what is committed by now.
-    IF EXISTS (SELECT FROM outbox.rules r WHERE r.kind = $2 AND r.target = $3 AND r.name = $4
-                                            AND r.carrier IS NOT NULL AND pg_get_triggerdef(r.carrier) IS NULL) THEN
-        RAISE serialization_failure USING
-            MESSAGE = format('could not serialize access due to a concurrent call of outbox.%s()', kind),
-            DETAIL = format('Another transaction has changed "%s" of the table since this one began.', name),
-            HINT = 'Retry the transaction.';
-    END IF;
     SELECT string_agg(DISTINCT quote_ident(c), ', ') INTO exposed FROM outbox.rules r, outbox.capture_columns($3, $5) c
     WHERE $2 = 'capture' AND r.kind = $2 AND r.target = $3 AND r.name = $4
       AND c NOT IN (SELECT outbox.capture_columns($3, r.definition));
@@ -2147,18 +2134,14 @@ BEGIN
     WHERE r.kind = $2 AND r.target = $3 AND r.name = $4
       AND NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = $3 AND a.attname = f.name);
     -- Triggers fire in the order of their ids, and after a dump without data the sequence starts again.
-    SELECT coalesce(max(t.id), 0) INTO last_id FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3;
-    SELECT min(r.id) INTO replaced FROM outbox.rules r WHERE r.kind = $2 AND r.target = $3 AND r.name = $4;
+    SELECT coalesce(max(t.id), 0) INTO rule_id FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3;
     removed := outbox.rule_remove(kind, target, name);
     IF settings IS NULL THEN
         RETURN removed;
     END IF;
-    -- pg_restore --clean drops triggers by name. So a replaced rule keeps its id, if it is the last to fire anyway
-    -- and no copy of the table has that id.
-    rule_id := CASE WHEN replaced = last_id THEN replaced END;
-    WHILE rule_id IS NULL OR EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.id = rule_id) LOOP
-        last_id := greatest(last_id + 1, outbox.unused_id(kind || '_settings'));
-        rule_id := last_id;
+    LOOP
+        rule_id := greatest(rule_id + 1, outbox.unused_id(kind || '_settings'));
+        EXIT WHEN NOT EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.id = rule_id);
     END LOOP;
 
     -- It goes by way of the table, as a restored definition does, until its TRUNCATE trigger exists.
@@ -2661,6 +2644,9 @@ DECLARE
     triggers oid[];
     dropped  record;
     ended    outbox.rules;
+    replaced text[] := '{}';
+    is_restore boolean := TG_TAG = 'DROP TABLE' AND NOT current_setting('check_function_bodies')::boolean
+                          AND NOT current_setting('row_security')::boolean;
 BEGIN
     -- pg_restore --clean and outbox.uncapture() send DROP TRIGGER. The other commands tear a database down.
     IF TG_TAG IN ('DROP TRIGGER', 'DROP SCHEMA', 'DROP OWNED', 'DROP EXTENSION')
@@ -2677,6 +2663,14 @@ BEGIN
             RAISE serialization_failure USING
                 MESSAGE = format('table %s was captured or adopted concurrently', dropped.table_name),
                 HINT = 'Retry the transaction.';
+        END IF;
+
+        -- Each dump begins with those two settings, and --clean drops the table's key first. After a refusal it would
+        -- go on, add its rows to the old ones, and publish them. While the key exists, a refusal does no such harm.
+        IF is_restore AND NOT EXISTS (SELECT FROM pg_trigger t JOIN pg_index i ON i.indrelid = t.tgrelid
+                                      WHERE t.oid = dropped.objid AND i.indisprimary) THEN
+            replaced := replaced || dropped.table_name;
+            CONTINUE;
         END IF;
 
         SELECT r.* INTO ended FROM outbox.rule_triggers t JOIN outbox.rules r USING (kind, id, target)
@@ -2703,6 +2697,10 @@ BEGIN
                 HINT = format('Before this command, run SELECT outbox.unadopt(%L); To keep getting events, '
                               'call outbox.adopt() after it, in the same transaction.', dropped.table_name);
         END IF;
+    END LOOP;
+    FOR dropped IN SELECT DISTINCT unnest(replaced) AS table_name LOOP
+        RAISE WARNING 'the restore ends a capture or an adoption of table %', dropped.table_name USING
+            HINT = 'Afterwards, repeat each call that outbox.captures or outbox.adoptions does not list.';
     END LOOP;
 END $$;
 COMMENT ON FUNCTION outbox.refuse_drop() IS
@@ -5212,6 +5210,20 @@ BEGIN
         RAISE WARNING 'an INSERT into adopted table % now fails if its metadata is invalid', adopted USING
             DETAIL = 'Its event was sent without that header, subject, content type or time.',
             HINT = 'If its events have had the header outbox-drift, see docs/migrating.md, "New rows".';
+    END LOOP;
+
+    -- outbox.adopt() now refuses this, but the table's INSERTs must go on.
+    FOR adopted IN
+        SELECT a."table" FROM outbox.adoptions a
+        JOIN pg_catalog.pg_proc p ON p.oid = a.function
+        JOIN pg_catalog.pg_constraint k ON k.conrelid = a."table" AND k.contype = 'p'
+        JOIN pg_catalog.pg_attribute c ON c.attrelid = k.conrelid AND c.attnum = k.conkey[1]
+        WHERE a.preset = 'ef-core' AND c.atttypid = 'uuid'::pg_catalog.regtype
+          AND pg_catalog.strpos(p.prosrc, pg_catalog.format('aggregate_id => (%I)::text', c.attname)) = 0
+        ORDER BY 1
+    LOOP
+        RAISE WARNING 'adopted table % has a uuid key, so the events of one save can be out of order', adopted USING
+            HINT = 'Give the table a numeric key, as docs/migrating.md shows under "EF Core".';
     END LOOP;
 END $$;
 

@@ -9,6 +9,9 @@ DECLARE
     triggers oid[];
     dropped  record;
     ended    outbox.rules;
+    replaced text[] := '{}';
+    is_restore boolean := TG_TAG = 'DROP TABLE' AND NOT current_setting('check_function_bodies')::boolean
+                          AND NOT current_setting('row_security')::boolean;
 BEGIN
     -- pg_restore --clean and outbox.uncapture() send DROP TRIGGER. The other commands tear a database down.
     IF TG_TAG IN ('DROP TRIGGER', 'DROP SCHEMA', 'DROP OWNED', 'DROP EXTENSION')
@@ -25,6 +28,14 @@ BEGIN
             RAISE serialization_failure USING
                 MESSAGE = format('table %s was captured or adopted concurrently', dropped.table_name),
                 HINT = 'Retry the transaction.';
+        END IF;
+
+        -- Each dump begins with those two settings, and --clean drops the table's key first. After a refusal it would
+        -- go on, add its rows to the old ones, and publish them. While the key exists, a refusal does no such harm.
+        IF is_restore AND NOT EXISTS (SELECT FROM pg_trigger t JOIN pg_index i ON i.indrelid = t.tgrelid
+                                      WHERE t.oid = dropped.objid AND i.indisprimary) THEN
+            replaced := replaced || dropped.table_name;
+            CONTINUE;
         END IF;
 
         SELECT r.* INTO ended FROM outbox.rule_triggers t JOIN outbox.rules r USING (kind, id, target)
@@ -51,6 +62,10 @@ BEGIN
                 HINT = format('Before this command, run SELECT outbox.unadopt(%L); To keep getting events, '
                               'call outbox.adopt() after it, in the same transaction.', dropped.table_name);
         END IF;
+    END LOOP;
+    FOR dropped IN SELECT DISTINCT unnest(replaced) AS table_name LOOP
+        RAISE WARNING 'the restore ends a capture or an adoption of table %', dropped.table_name USING
+            HINT = 'Afterwards, repeat each call that outbox.captures or outbox.adoptions does not list.';
     END LOOP;
 END $$;
 COMMENT ON FUNCTION outbox.refuse_drop() IS

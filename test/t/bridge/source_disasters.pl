@@ -228,5 +228,24 @@ replace_both('later');
 is($sidecar->safe_psql('postgres', q{SELECT count(*) FROM outbox.health() WHERE reason = 'source_rewound'}),
 	1, 'a volume that is older than the backup of the source raises the alarm');
 
+# A spare has seen a receipt, but cannot know whether the holder went on after the backup.
+my $spare = new_sidecar('spare', nats => $nats);
+
+forget_alarm($sidecar);
+wait_bridge($sidecar, 'postgres', 'saved');
+point_bridge($spare, source_conninfo($source, 'sidecar'));
+wait_bridge($spare, 'postgres', q{state = 'waiting'});
+$spare->stop;
+system_or_bail('pg_dump', '-Fc', '--no-sync', '-f', $dump, '-d', source_conninfo($source, 'owner'));
+write_round($source);
+wait_finished($source);
+$sidecar->stop;
+system_or_bail('pg_restore', '--clean', '-d', source_conninfo($source, 'owner'), $dump);
+$spare->start;
+source_sql($source, 'owner', q{UPDATE outbox.source_receipt SET at = at - interval '1 min'});
+wait_bridge($spare, 'postgres', q{state = 'active'});
+is($spare->safe_psql('postgres', q{SELECT count(*) FROM outbox.health() WHERE reason = 'source_rewound'}),
+	1, 'a spare raises the alarm when it takes over a restored source');
+
 check_no_crash($_) foreach $source, $sidecar;
 done_testing();

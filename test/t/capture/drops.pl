@@ -102,6 +102,32 @@ sub check_ordinary_work
 	return;
 }
 
+# The extension lets such a restore end the capture. The kit cannot, but keeps the table and its consumers as they are.
+sub check_older_dump
+{
+	my ($ending, $call, $dump) = @_;
+	my @restore = (qw(pg_restore --clean --if-exists -d), $node->connstr($db), $dump);
+	my $state = q{SELECT string_agg(total::text, ' '), (SELECT count(*) FROM outbox.events) FROM app."T"};
+
+	fresh($CREATE, 'INSERT INTO app."T" VALUES (0, 1)');
+	system_or_bail('pg_dump', '-Fc', '--table', 'app."T"', '-f', $dump, '-d', $node->connstr($db));
+	migrate(qq{$call; UPDATE app."T" SET total = 2});
+	my ($events) = $node->safe_psql($db, $state) =~ /(\d+)$/;
+	my $said = (run_command([ @restore, '--verbose' ]))[1];
+
+	if ($db eq 'shop')
+	{
+		is($node->safe_psql($db, $state), "2|$events", "$db, $ending: an older dump adds no rows and no events");
+		is(migrate(remedy_in($said)) . (run_command(\@restore))[1], '', '... and passes after the remedy');
+	}
+	else
+	{
+		like($said, qr/WARNING: +the restore ends .*T/, "$db, $ending: an older dump says what it ends");
+	}
+	is($node->safe_psql($db, $state), "1|$events", '... and brings its rows back, without events');
+	return;
+}
+
 sub check_restores
 {
 	my ($ending, $call) = @_;
@@ -117,20 +143,19 @@ sub check_restores
 		is(events_of_a_row(), 1, '... a row has its event');
 		like(migrate($DROP), $REFUSED, '... and the table is protected again');
 	}
+	check_older_dump($ending, $call, $dump);
 	return if $ending ne 'uncapture';
 
-	# The test's own name would replace that of pg_restore.
-	delete local $ENV{PGAPPNAME};
 	fresh($CREATE, $call);
-	like(migrate("SET application_name = psql; SET check_function_bodies = off; SET row_security = off; $DROP"),
+	like(migrate("SET check_function_bodies = off; SET row_security = off; $DROP"),
 		$REFUSED, "$db: a migration is refused after a baseline that is a dump");
 
-	# The dump drops the triggers by their names, so a repeated call must keep those.
+	# The extension's triggers then have other names than those which the dump drops.
 	fresh($CREATE, $call);
 	system_or_bail('pg_dump', '-Fc', '-f', $dump, '-d', $node->connstr($db));
 	is(migrate($call), '', "$db: the table is captured again after a dump");
-	is((run_command([ 'pg_restore', '--clean', '--if-exists', '-d', $node->connstr($db), $dump ]))[1],
-		'', '... which still restores with --clean');
+	unlike((run_command([ 'pg_restore', '--clean', '--if-exists', '-d', $node->connstr($db), $dump ]))[1],
+		qr/error/i, '... which still restores with --clean');
 	is(events_of_a_row(), 1, '... and a row has its event');
 
 	# The restore of one table would bring it back without its triggers.

@@ -3,6 +3,7 @@
 use strict;
 use warnings;
 
+use OutboxDocs;
 use OutboxSql;
 use OutboxTest;
 use Test::More;
@@ -56,9 +57,12 @@ foreach my $types ([qw(json json)], [qw(jsonb jsonb)], [qw(bytea text)])
 	is(adopt(q{headers => 'metadata'}), '', "$type: adopted without a warning");
 	is(outcome('metadata', qq{'{"Tenant": "a", $bad{$_}}'}, 'headers'), 'ERROR', "$type: $_ fails")
 	  foreach sort keys %bad;
-	is(outcome('metadata', q{'{"Tenant": "a", "traceparent": "1", "tracestate": "a=b"}'}, 'headers'),
+	is(outcome('metadata', q{'{"Tenant": "a", "traceparent": "1"}'}, 'headers'),
 		'{"Tenant": "a"}', "$type: an invalid trace is no trace");
 }
+my $trace = '"traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"';
+is(outcome('metadata', qq{'{$trace, "tracestate": "no"}'}, 'headers'), "{$trace}", 'a bad tracestate costs no trace');
+is(outcome('metadata', q{'{"a": "b", "Traceparent": "1"}'}, 'headers'), '{"a": "b"}', "a trace's key has any case");
 is(outcome('metadata', "'$_'", 'headers'), 'ERROR', "headers $_ fail")
   foreach '[1]', '"x"', '{broken', '{"a": "\u0000"}';
 is(outcome('metadata', $_, 'headers IS NULL'), 't', "$_ means no headers") foreach qw(NULL '' 'null' '[]' '{}');
@@ -96,8 +100,10 @@ new_table('body text, metadata json');
 sql(qq{INSERT INTO messages (metadata) VALUES ('{"Tenant": "a", $bad{'a reserved key'}}')});
 like(adopt(q{headers => 'metadata', backlog => 'true'}), qr/ERROR:.*content-type.*HINT:.*expression/s,
 	'a row of the backlog fails the call');
-is(adopt(q{headers => $$metadata::jsonb - 'content-type'$$, backlog => 'true'}), '', '... until the value is omitted');
+my ($omitting) = page_text('docs/migrating.md') =~ /`(headers => .*?content-type.*?)`/;
+is(adopt("$omitting, backlog => 'true'"), '', '... until the value is omitted, as the manual shows');
 is(sql('SELECT headers FROM outbox.events'), '{"Tenant": "a"}', '... and is then forwarded');
+is(outcome('metadata', q{'null'}, 'count(*)'), 2, '... and so is a row without metadata');
 
 sql(q{SELECT outbox.grant_monitor('writer')});
 foreach my $case ([qw(jsonb payload)], [qw(text payload_text)], [qw(bytea payload_bytes)])

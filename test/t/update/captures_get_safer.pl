@@ -45,6 +45,7 @@ sub check_adoptions
 	my ($db, $said) = @_;
 
 	is(tables_with($said, 'metadata is invalid'), 'topics', "$db: the update names each adoption that has metadata");
+	is(tables_with($said, 'can be out of order'), 'shuffled', '... and each that EF Core shuffles');
 	like(messages($db, 'owner', q{INSERT INTO topics VALUES (gen_random_uuid(), 'a', '1', 'a b')}),
 		qr/ERROR: .*invalid metadata/, '... and a row with an invalid subject now fails');
 	return;
@@ -61,6 +62,9 @@ foreach my $db (qw(postgres shop))
 	  foreach qw(plain busy drifted foreign_owned);
 	source_sql($node, 'owner', q{
 		CREATE TABLE messages (id uuid, aggregatetype text, aggregateid text, type text, payload jsonb);
+		CREATE TABLE shuffled (id uuid PRIMARY KEY, type text, content text, processed_on_utc timestamptz);
+		CREATE TABLE unordered (LIKE shuffled INCLUDING ALL);
+		SELECT outbox.adopt('shuffled', 'ef-core', aggregate_id => 'type'), outbox.adopt('unordered', 'ef-core');
 		CREATE TABLE topics (LIKE messages);
 		SELECT outbox.adopt('messages', 'debezium'), outbox.adopt('topics', 'debezium', subject => 'type');
 		ALTER TABLE drifted DROP id, ADD number serial PRIMARY KEY;
