@@ -166,14 +166,14 @@ foreach my $client (sort keys %too_old)
 	like($complaint, qr/ERESOLVE.*peerOptional $client\@">=/s, "npm reports a conflict with $client $too_old{$client}");
 }
 
-# An adapter's declarations may import its own client, and no other. None may import pooled.js, which needs one.
+# An adapter's declarations may import its own client, and no other. None may import a helper that needs one.
 my %client_of = (pg => 'pg', postgres => 'postgres', kysely => 'kysely', typeorm => 'typeorm',
-	drizzle => 'drizzle-orm', pglite => '@electric-sql/pglite', pooled => 'postgres');
+	drizzle => 'drizzle-orm', pglite => '@electric-sql/pglite', pooled => 'postgres', checkout => 'pg');
 my @imports;
 foreach my $file (glob("$installed/build/*/{,*/,*/*/}*.d.ts"))
 {
 	my ($name) = $file =~ m{([\w-]+)\.d\.ts$};
-	my @packages = slurp_file($file) =~ m{^import .* from '([^.'][^']*|.*/pooled\.js)'}mg;
+	my @packages = slurp_file($file) =~ m{^import .* from '([^.'][^']*|.*/(?:pooled|checkout)\.js)'}mg;
 
 	push @imports, map { "$name: $_" } grep { $_ ne ($client_of{$name} // '') } @packages;
 }

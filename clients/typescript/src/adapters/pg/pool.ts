@@ -1,5 +1,4 @@
 // What the adapters need from a pool of connections.
-import type { EventEmitter } from 'node:events'
 
 /** The part of a `pg.Pool` that reports lost connections. */
 export interface PoolEvents {
@@ -35,7 +34,11 @@ export interface PgClient {
 	removeListener(event: 'error', listener: (error: unknown) => void): unknown
 	end(): unknown
 	/** The native client lacks it. */
-	connection?: EventEmitter & { stream?: { destroy(): unknown } }
+	connection?: {
+		on(event: 'commandComplete', listener: (message: { text: string }) => void): unknown
+		removeListener(event: 'commandComplete', listener: (message: { text: string }) => void): unknown
+		stream?: { destroy(): unknown }
+	}
 }
 
 /** Closes a connection without waiting for the server. Its statements fail, and its pool drops it at the release. */
