@@ -8,6 +8,10 @@ export class Link {
 	cutsAtBegin = false
 	/** The next connection that sends this text is lost in silence, and its session stays. */
 	losesAt: string | undefined
+	/** The same, but the server still gets that text. */
+	losesAfter: string | undefined
+	/** With this, the client learns of such a loss, as from a firewall. The server still does not. */
+	resetsLost = false
 	private isUp = true
 	private held: (() => void)[] | undefined
 	private readonly sockets = new Set<Socket>()
@@ -63,9 +67,13 @@ export class Link {
 
 		client.on('data', data => this.cutsAtBegin && /begin/i.test(data.toString()) && this.fail(client))
 		client.on('data', data => {
-			if (!this.losesAt || !data.includes(this.losesAt)) return
-			this.losesAt = undefined
+			const text = this.losesAt ?? this.losesAfter
+
+			if (!text || !data.includes(text)) return
+			if (this.losesAfter) server.write(data)
+			this.losesAt = this.losesAfter = undefined
 			isLost = true
+			if (this.resetsLost) client.resetAndDestroy()
 		})
 		for (const [from, to] of [[client, server], [server, client]] as const) {
 			this.sockets.add(from)

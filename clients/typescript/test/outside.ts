@@ -6,9 +6,10 @@ import { once } from 'node:events'
 import { mkdtemp, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { describe, it, type TestContext } from 'node:test'
+import { setImmediate } from 'node:timers/promises'
 import { PrismaPg } from '@prisma/adapter-pg'
 import pg from 'pg'
-import { outsideTransaction, type Message } from 'pg-outbox-client'
+import { Outbox, outsideTransaction, Park, type Message } from 'pg-outbox-client'
 import { prismaAdapter } from 'pg-outbox-client/prisma'
 import type { ReservedSql, Sql } from 'postgres'
 import { PrismaClient } from '../build/prisma/client.ts'
@@ -83,6 +84,39 @@ function ofEachClient(connect: Connect) {
 		}), /no stock/)
 		await written
 		assert.deepEqual(await f.effects(), [])
+	})
+
+	it('refuses the write of a branch that outlives its failed handler', async t => {
+		const f = await Fixture.begin(t, extensionUrl, connect)
+		let written!: Promise<unknown>
+
+		await assert.rejects(drain(f, (_, root) => {
+			written = f.gate.then(() => write(f, root))
+			return Promise.all([written, Promise.reject(new Error('no stock'))])
+		}), /no stock/)
+		f.openGate()
+		await assert.rejects(written)
+		assert.deepEqual(await f.effects(), [])
+	})
+
+	it('leaves no setting on a connection of the pool', async t => {
+		const f = await Fixture.begin(t, extensionUrl, connect)
+		const look = () => f.send(f.client.root, "SELECT coalesce(current_setting('app.tenant', true), '') AS tenant")
+
+		// An adapter refuses the statement, or closes its connection.
+		await drain(f, (_, root) => f.send(root, "SELECT set_config('app.tenant', 'north', false)")).catch(() => {})
+		assert.match(String((await f.stored('last_error'))[0] ?? 'none'), /^none$|would outlast/)
+		assert.deepEqual((await Promise.all([look(), look(), look()])).flat().flatMap(Object.values), ['', '', ''])
+	})
+
+	it('runs a meant list of queries, or refuses it', async t => {
+		const f = await Fixture.begin(t, extensionUrl, connect)
+		const { root } = f.client
+		const name = `${f.queue} listed`
+		const meant = outsideTransaction(() => [f.client.build?.(root, name) ?? f.client.write(root, name)])
+		const isRun = await meant.then(() => true, (error: Error) => !/a query that nothing runs/.test(error.message))
+
+		assert.deepEqual(await f.effects(), isRun ? ['listed'] : [])
 	})
 
 	it('refuses the write of a handler that goes on after its timeout', async t => {
@@ -182,6 +216,16 @@ function ofPg() {
 			assert.deepEqual(rows, [{ held: true }])
 		}))
 
+	it('pg: keeps a setting while a handler holds its second client', t =>
+		passes<pg.Pool>(t, clients.pg, [], async (_, pool) => {
+			const client = await pool.connect()
+
+			await client.query("SET app.tenant = 'north'")
+			const { rows } = await client.query("SELECT current_setting('app.tenant') AS tenant")
+			client.release()
+			assert.deepEqual(rows, [{ tenant: 'north' }])
+		}))
+
 	it('pg: refuses no callback of a request, on a connection that a handler has made or released', t =>
 		passes<pg.Pool>(t, poolOf(2), ['request'], async (f, pool) => {
 			const client = await pool.connect()
@@ -191,6 +235,32 @@ function ofPg() {
 			client.release()
 			await served
 		}))
+
+	it("pg: names the remedy for a request's job in a limiter, which a handler's job has started", async t => {
+		async function shareLimiter(f: Fixture, pool: pg.Pool, bind: <Job extends () => unknown>(job: Job) => Job) {
+			const job = asRequest(() => bind(() => pool.query(insert(f, 'request'))))
+
+			// Such a limiter calls the next job when the last one has ended.
+			await setImmediate().then(job)
+		}
+
+		await isRefused<pg.Pool>(t, clients.pg, (f, pool) => shareLimiter(f, pool, job => job), /AsyncResource\.bind/)
+		await passes<pg.Pool>(t, clients.pg, ['request'], (f, pool) =>
+			shareLimiter(f, pool, job => AsyncResource.bind(job)))
+	})
+
+	it('pg: lets what a failed handler has started write once the timeout has passed', async t => {
+		const f = await Fixture.begin(t, extensionUrl, clients.pg)
+		let write: (() => Promise<unknown>) | undefined
+
+		function placed(): never {
+			write = AsyncResource.bind(() => f.client.write(f.client.root, `${f.queue} later`))
+			throw new Park('no stock')
+		}
+		await f.put('a/placed')
+		f.work({ placed }, { timeoutMs: 200 })
+		await until(async () => write?.().then(() => true), true)
+	})
 
 	it('pg: enqueues through a pool that has got a BEGIN, and not through a client without one', async t => {
 		const f = await Fixture.begin(t, extensionUrl, poolOf(1))
@@ -299,6 +369,20 @@ function ofPrisma() {
 	it('Prisma: refuses a list of operations that writes', t =>
 		isRefused<PrismaClient>(t, clients.prisma, (f, db) =>
 			db.$transaction([db.effect.count(), create(f, db, 'list')])))
+
+	it('Prisma: refuses a setting for the session in a template', t =>
+		isRefused<PrismaClient>(t, clients.prisma, (f, db) =>
+			db.$executeRaw`SELECT set_config('app.tenant', ${f.queue}, false)`, /would outlast/))
+
+	it('Prisma: refuses a second worker with other handlers, on another adapter of the client', async t => {
+		const f = await Fixture.begin(t, extensionUrl, clients.prisma)
+		const db = f.client.root as PrismaClient
+
+		f.work({ placed: f.record })
+		for (const outbox of [new Outbox(prismaAdapter(db)), new Outbox(prismaAdapter(db.$extends({})))]) {
+			assert.throws(() => outbox.work(f.queue, { placed() {} }).stop(), /all handlers to one call/)
+		}
+	})
 
 	it('Prisma: runs a list of reads in one transaction', t =>
 		passes<PrismaClient>(t, clients.prisma, [], async (_, db) => {

@@ -23,13 +23,15 @@ async function receive(f: Fixture): Promise<unknown[]> {
 }
 
 describe('a payload', () => {
-	it('has a string for each number that would be rounded, and for no other', async t => {
+	it('has a string for each integer that would be rounded, and for no other number', async t => {
 		const f = await begin(t)
 		const text = `a "${ID}" \\ ${ID} \\`
-		const long = [ID, '-9007199254740992', `${ID}.00`, '99999999999999.991', `0.${'0'.repeat(400)}1`]
+		const long = [ID, '-9007199254740992', `${ID}.00`]
+		const fractions = ['33.3333333333333333', '99999999999999.991', '12345678901234567890.12']
+		const others = [...fractions, '9007199254740991', '2.5000000000000000', '1e-30']
 
-		await putJson(f, `[${JSON.stringify(text)}, ${long.join()}, 9007199254740991, 2.5000000000000000, 1e-30]`)
-		assert.deepEqual(await receive(f), [[text, ...long, 9007199254740991, 2.5, 1e-30]])
+		await putJson(f, `[${JSON.stringify(text)}, ${long.join()}, ${others.join()}]`)
+		assert.deepEqual(await receive(f), [[text, ...long, ...others.map(Number)]])
 	})
 
 	it('gives a schema the exact integer, or is rejected', async t => {
@@ -64,7 +66,7 @@ describe('a payload', () => {
 			f.client.transaction(tx => f.outbox.enqueue(tx, f.event('a/placed', { value })))
 		const lossy = [
 			NaN, -Infinity, 2 ** 53, 1e21, 1n, new Map([[1, 2]]), new Set([1]), new Date(NaN), /a/, [undefined],
-			[() => 1], new Error('no'), Promise.resolve(1), new Uint8Array(1), new URLSearchParams('a=b'),
+			[() => 1], new Error('no'), Promise.resolve(1), new Uint8Array(1), Buffer.from('a'), new URLSearchParams(),
 		]
 
 		for (const value of lossy) await assert.rejects(enqueue(value), /TypeError: the payload .* at "(value|0)"/)
@@ -103,6 +105,16 @@ describe('a second worker of a queue', () => {
 		f.work({ placed, paid })
 		await f.put('a/placed', 'a/paid')
 		await until(f.effects, ['a/placed', 'a/paid'])
+	})
+
+	it('is refused with another "otherwise"', async t => {
+		const f = await begin(t)
+		const otherwise = () => {}
+
+		f.work({}, { otherwise })
+		assert.throws(() => f.work({}, { otherwise() {} }), /all handlers to one call/)
+		assert.throws(() => f.work({}), /all handlers to one call/)
+		f.work({}, { otherwise })
 	})
 
 	it('needs only the same event types on another pool, which may lead to another database', async t => {

@@ -1,7 +1,7 @@
 import { CompiledQuery, DummyDriver, Kysely, PostgresIntrospector } from 'kysely'
 import type { DatabaseConnection, Dialect, KyselyPlugin, Transaction } from 'kysely'
 import type { Session } from '../driver/connection.js'
-import { withGuard, type Adapter } from '../driver/driver.js'
+import { withClient, withGuard, type Adapter } from '../driver/driver.js'
 import type { Seal } from '../driver/seal.js'
 import { callbackAdapter } from '../driver/transaction.js'
 import { guardPool } from './outside/pg.js'
@@ -101,5 +101,5 @@ export function kyselyAdapter<DB>(db: Kysely<DB>, pool: PoolEvents | null): Adap
 			}),
 	})
 
-	return withGuard(adapter, () => guardPool(pool))
+	return withGuard(withClient(adapter, db), () => guardPool(pool))
 }

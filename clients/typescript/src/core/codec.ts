@@ -4,25 +4,19 @@ import type { OtherMessage } from './message.js'
 
 type Envelope = Record<string, unknown>
 
-/** A number keeps each value that is shorter than this. PostgreSQL prints no exponents. */
+/** A number keeps each integer that is shorter than this. PostgreSQL prints no exponents. */
 const LONG_NUMBER = /-?[\d.]{16,}/
 /** This quick test passes over the digits in most strings, such as the header ce-sequence of each event. */
 const MAY_HAVE_LONG_NUMBER = new RegExp(String.raw`(?:^|[\s[,]|":)${LONG_NUMBER.source}`)
 const ESCAPE_QUOTE_OR_LONG_NUMBER = new RegExp(String.raw`\\.|"|${LONG_NUMBER.source}`, 'g')
-
-function significantDigitsOf(number: string): string {
-	return /[1-9](\d*[1-9])?/.exec(number.replace(/\.|e.*/g, ''))?.[0] ?? ''
-}
+const INTEGER = /^-?\d+(\.0+)?$/
 
 /** All integers from 2 ** 53 count, so that the type of an id does not depend on its last digits. */
 function wouldBeRounded(token: string): boolean {
-	const number = Number(token)
-
-	if (Math.abs(number) > Number.MAX_SAFE_INTEGER) return true
-	return significantDigitsOf(String(number)) !== significantDigitsOf(token)
+	return INTEGER.test(token) && !Number.isSafeInteger(Number(token))
 }
 
-/** Parses JSON that PostgreSQL has printed. A number that would be rounded becomes a string, as in node-postgres. */
+/** Parses JSON that PostgreSQL has printed. An integer that would be rounded becomes a string, as in node-postgres. */
 export function parseJson(json: string): unknown {
 	let isInString = false
 
@@ -37,6 +31,8 @@ export function parseJson(json: string): unknown {
 
 /** Says what JSON would lose, with the remedy. `value` is the result of the original's toJSON(), if it has one. */
 function lossOf(value: unknown, original: unknown, isInArray: boolean): string | undefined {
+	// The toJSON() of a Buffer returns an object with a list of numbers.
+	if (types.isUint8Array(original)) return "bytes: send Buffer.from(value).toString('base64')"
 	switch (typeof value) {
 		case 'number':
 			if (Math.abs(value) <= Number.MAX_SAFE_INTEGER) return undefined

@@ -24,6 +24,8 @@ export interface Adapter<Tx> {
 export interface OwnAdapter<Tx> extends Adapter<Tx> {
 	/** Why the adapter cannot keep a handler inside its transaction. A worker or a drain then does not start. */
 	cannotHandle?: string | undefined
+	/** What all adapters of the same root client share, even without a pool to listen with. */
+	client?: object | undefined
 	/** Makes the application's pool or root client refuse the writes of handlers, and returns what it has guarded. */
 	guardRoots?(): object[]
 }
@@ -40,6 +42,15 @@ export function listenerOfClient(client: object, open: NonNullable<Adapter<never
 /** Returns what identifies the listener of an adapter. */
 export function listenerKeyOf(adapter: Pick<Adapter<never>, 'openListener'>): object {
 	return (adapter.openListener as { client?: object } | undefined)?.client ?? adapter
+}
+
+/** Two adapters lead to the same database if they share one of these objects. */
+export function clientsOf<Tx>(adapter: OwnAdapter<Tx>): object[] {
+	return [listenerKeyOf(adapter), adapter.client ?? adapter]
+}
+
+export function withClient<Tx>(adapter: Adapter<Tx>, client: object): OwnAdapter<Tx> {
+	return Object.assign(adapter, { client })
 }
 
 /** A connection in autocommit that serves nothing else. */

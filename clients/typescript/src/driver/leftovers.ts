@@ -6,9 +6,32 @@ import { statementsOf } from './statements.js'
 /** Most texts fail this quick test, and need not be split. */
 const MAY_STAY = /(?:^|[;\n]|\*\/)[^\S\n]*(?:set|listen|declare|create)\b|set_config|advisory_lock/i
 
-const REMEDIES: [statement: RegExp, what: string, remedy: string][] = [
+type Rule = [statement: { test(words: string): boolean }, what: string, remedy: string]
+
+/** Returns the arguments of the call whose opening parenthesis precedes this text. */
+function argumentsOf(text: string): string {
+	let depth = 1
+
+	for (const { 0: parenthesis, index } of text.matchAll(/[()]/g)) {
+		depth += parenthesis === '(' ? 1 : -1
+		if (depth === 0) return text.slice(0, index)
+	}
+	return text
+}
+
+/** A parameter or an expression could be false. */
+function hasLastingSetConfig(words: string): boolean {
+	return [...words.matchAll(/\bset_config\s*\(/gi)].some(({ 0: start, index }) =>
+		!/,\s*true\s*$/i.test(argumentsOf(words.slice(index + start.length))))
+}
+
+const SETTINGS: Rule[] = [
 	[/^set\s+(?!\s|(?:local|transaction|constraints)\s)/i, 'a plain SET', 'use SET LOCAL'],
-	[/\bset_config\s*\((?:[^()]|\([^()]*\))*,\s*false\s*\)/i, 'set_config() with false', 'pass true'],
+	[{ test: hasLastingSetConfig }, 'set_config()', 'write true as its last argument, in the text of the SQL'],
+]
+
+const RULES: Rule[] = [
+	...SETTINGS,
 	[
 		/\bpg_(?:try_)?advisory_lock(?:_shared)?\s*\(/i,
 		"a session's advisory lock",
@@ -23,11 +46,28 @@ const REMEDIES: [statement: RegExp, what: string, remedy: string][] = [
 	[/^listen\s/i, 'LISTEN', 'listen on a connection of your own'],
 ]
 
-export function refuseLeftovers(text: string): void {
-	if (!MAY_STAY.test(text)) return
-	for (const { words } of statementsOf(text)) {
-		const [, what, remedy] = REMEDIES.find(([statement]) => statement.test(words)) ?? []
+function brokenRule(rules: Rule[], text: string): Rule | undefined {
+	if (!MAY_STAY.test(text)) return undefined
+	const statements = statementsOf(text)
 
-		if (what) throw new Error(`${what} would outlast the handler's transaction: ${remedy}`)
-	}
+	return rules.find(([statement]) => statements.some(({ words }) => statement.test(words)))
+}
+
+export function refuseLeftovers(text: string): void {
+	const [, what, remedy] = brokenRule(RULES, text) ?? []
+
+	if (what) throw new Error(`${what} would outlast the handler's transaction: ${remedy}`)
+}
+
+export function leavesSetting(text: string): boolean {
+	return brokenRule(SETTINGS, text) !== undefined
+}
+
+/** On a second connection, a handler may hold a lock or a cursor, because it can also release them there. */
+export function refuseLeftSettings(text: string): void {
+	const [, what, remedy] = brokenRule(SETTINGS, text) ?? []
+
+	if (!what) return
+	throw new Error(`${what} would outlast the handler on a connection of the pool: ${remedy}, within a transaction. ` +
+		'If you reset it yourself, wrap the calls in outsideTransaction()')
 }

@@ -122,15 +122,18 @@ export function dispatchByType<Tx>(
 
 	const dispatch: Dispatch<Tx> = (messages, onIgnored) => {
 		const message = messages[0]!
-		const registered = registry.find(message)
-		const [handler, owner] = registered ?? [otherwise, undefined]
+		const found = registry.find(message)
+		const [handler, owner] = found ?? [otherwise, undefined]
 
 		if (!handler) throw registry.noHandler(message, 'add one, or the option "otherwise"')
-		if (registered) checkPayload(message)
+		if (found) checkPayload(message)
 		else onIgnored(message)
 		return { messages, run: (tx, signal) => handler.call(owner, message, tx, signal) }
 	}
-	return { dispatch, registered: registry.toRegistered(([handler]) => handler) }
+	const registered = registry.toRegistered(([handler]) => handler)
+
+	if (otherwise) registered.set('otherwise', otherwise)
+	return { dispatch, registered }
 }
 
 interface Registration {

@@ -1,17 +1,20 @@
 // Knows whether code runs for a handler, so that adapters can refuse its writes outside the handler's transaction.
 //
 // All that a handler starts inherits its context, even a timer or a socket that later serves other code. So a context
-// counts only while its handler runs, and adapters call their pools apart from it.
+// counts only while its handler runs, and for a while after a failure. Adapters call their pools apart from it.
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { codeOf } from '../core/errors.js'
 import { Calls } from '../driver/connection.js'
+import { refuseLeftSettings } from '../driver/leftovers.js'
+import { finishResult, refuse } from './result.js'
 
 type Context = RunningHandler | 'meant' | undefined
 
 /** The server's answers to a write in a read-only transaction, and to a command that runs in none, such as VACUUM. */
 const REFUSED_BY_SERVER = ['25006', '25001']
 const WRITE_OUTSIDE = 'a handler has written outside its transaction, so a retry would repeat the write. ' +
-	"Use the handler's transaction, or wrap the call in outsideTransaction() if you mean it"
+	"Use the handler's transaction, or wrap the call in outsideTransaction() if you mean it. " +
+	'If it is the job of a request in a limiter that a handler also uses, submit it as AsyncResource.bind(job)'
 
 /** A process can load this package both as ES modules and as CommonJS. */
 const CONTEXT = Symbol.for('pg-outbox-client.context')
@@ -19,25 +22,32 @@ const context = ((globalThis as { [CONTEXT]?: AsyncLocalStorage<Context> })[CONT
 
 /** One call of a handler with its hooks. */
 export class RunningHandler {
-	private isOver = false
+	private overAt = Infinity
 	private refusal: Error | undefined
 	private calls: Calls | undefined
 
-	/** `roots` are the pools or clients through which it may only read. */
-	constructor(private readonly roots: readonly object[]) {}
+	/**
+	 * @param roots - the pools or clients through which it may only read
+	 * @param afterFailureMs - how long that still holds after a failure, for the branches that outlive it
+	 */
+	constructor(
+		private readonly roots: readonly object[],
+		private readonly afterFailureMs: number,
+	) {}
 
 	/** Rejects if a write was refused, even if the handler has caught that. Its effect would be missing. */
 	async run(work: () => Promise<void>): Promise<void> {
 		try {
 			await this.enter(work)
+			if (this.calls) await this.calls.untilIdle()
+			if (this.refusal) throw this.refusal
+			this.overAt = -Infinity
 		} catch (error) {
 			// The rollback need not wait for the calls that the handler has left behind.
-			void (this.calls ??= new Calls()).untilIdle().then(() => (this.isOver = true))
+			this.calls ??= new Calls()
+			void this.calls.untilIdle().then(() => (this.overAt = performance.now() + this.afterFailureMs))
 			throw error
 		}
-		if (this.calls) await this.calls.untilIdle()
-		this.isOver = true
-		if (this.refusal) throw this.refusal
 	}
 
 	enter<Result>(work: () => Result): Result {
@@ -45,7 +55,7 @@ export class RunningHandler {
 	}
 
 	guards(root: object): boolean {
-		return !this.isOver && this.roots.includes(root)
+		return performance.now() < this.overAt && this.roots.includes(root)
 	}
 
 	/** Keeps the attempt from committing before this call has its answer. It returns its argument. */
@@ -53,6 +63,15 @@ export class RunningHandler {
 		this.calls ??= new Calls()
 		this.calls.add(answer)
 		return answer
+	}
+
+	/** Throws, and fails the attempt, if this text would leave a setting on a connection of the pool. */
+	checkSettings(text: string): void {
+		try {
+			refuseLeftSettings(text)
+		} catch (error) {
+			throw this.refuse(error as Error)
+		}
 	}
 
 	/** Fails the attempt, and returns the error. */
@@ -103,11 +122,18 @@ export function apart<Result>(work: () => Result): Result {
 /**
  * Runs work that is meant to commit by itself, and returns its result. In it, a handler may write through the pool or
  * the root client, and `enqueue()` needs no transaction. No rollback undoes that work, and each retry repeats it.
+ * Like a handler, the work can return a list of promises, but no query or function that nothing runs.
  *
  * @example
  * await outsideTransaction(() => pool.query('INSERT INTO tries VALUES ($1)', [event.eventId]))
  */
 export function outsideTransaction<Result>(work: () => Result): Promise<Awaited<Result>> {
 	// A lazy query runs only when it is awaited, so that must happen inside the context.
-	return context.run('meant', async (): Promise<Awaited<Result>> => await work())
+	return context.run('meant', async (): Promise<Awaited<Result>> => {
+		const result = await work()
+		const lazyWork = await finishResult(result)
+
+		if (lazyWork) refuse(lazyWork, 'the work of outsideTransaction()')
+		return result
+	})
 }

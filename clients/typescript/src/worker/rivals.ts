@@ -2,8 +2,8 @@
 import type { Registered } from '../executor/dispatch.js'
 
 export interface Rival {
-	/** Identifies its pool. */
-	client: object
+	/** Its pool and its root client. */
+	clients: object[]
 	registered: Registered
 	/** Its concurrency is 0 once it stops. */
 	worker: { readonly concurrency: number }
@@ -18,15 +18,16 @@ function runningOn(queue: string): Rival[] {
 }
 
 /** Another pool may lead to another tenant's database, with functions of its own. So only its types must be equal. */
-function isReplica(rival: Rival, client: object, registered: Registered): boolean {
+function isReplica(rival: Rival, clients: object[], registered: Registered): boolean {
+	const hasSameClient = clients.some(client => rival.clients.includes(client))
 	const isEqual = ([types, handler]: [string, unknown]) =>
-		rival.client === client ? rival.registered.get(types) === handler : rival.registered.has(types)
+		hasSameClient ? rival.registered.get(types) === handler : rival.registered.has(types)
 
 	return rival.registered.size === registered.size && [...registered].every(isEqual)
 }
 
-export function checkRivals(queue: string, client: object, registered: Registered): void {
-	if (runningOn(queue).every(rival => isReplica(rival, client, registered))) return
+export function checkRivals(queue: string, clients: object[], registered: Registered): void {
+	if (runningOn(queue).every(rival => isReplica(rival, clients, registered))) return
 	throw new TypeError(`queue "${queue}" has a worker with other handlers, and each message goes to only one. ` +
 		'Pass all handlers to one call, or give each module its own queue.')
 }

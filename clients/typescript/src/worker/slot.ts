@@ -56,8 +56,7 @@ export class Slot<Tx> {
 		if (batch.current) giveBacks.add(batch.abandon())
 		if (batch.failureOfNoMessage) log.failedOnlyTogether(messages, batch.failureOfNoMessage.error)
 
-		for (let attempt = this.next; attempt; attempt = this.next) {
-			this.next = undefined
+		for (let attempt = this.takeNext(); attempt; attempt = this.takeNext()) {
 			if (this.setup.isStopping()) attempt.forbidToBegin()
 			await this.tryPart(new Batch(attempt.messages), attempt)
 		}
@@ -76,6 +75,19 @@ export class Slot<Tx> {
 		this.receivedAt = waiting.receivedAt
 		this.next = this.newAttempt(waiting.messages)
 		return this.next
+	}
+
+	/**
+	 * Returns the attempt that the last commit was to begin. Unless it has got that connection, the answer may have
+	 * been lost, and a session may have its transaction. So that session is ended, and a new attempt has another key.
+	 */
+	private takeNext(): Attempt<Tx> | undefined {
+		const { next } = this
+
+		this.next = undefined
+		if (!next || next.session.isReported) return next
+		this.setup.watchdog.endIfLeft(next)
+		return this.newAttempt(next.messages)
 	}
 
 	private async tryPart(batch: Batch, attempt: Attempt<Tx>): Promise<void> {

@@ -10,7 +10,7 @@ import { NestFactory } from '@nestjs/core'
 import { InjectRepository, TypeOrmModule } from '@nestjs/typeorm'
 import { Outbox, outsideTransaction, Park, type Message } from 'pg-outbox-client'
 import { typeormAdapter } from 'pg-outbox-client/typeorm'
-import { Column, DataSource, Entity, PrimaryGeneratedColumn, type EntityManager, type Repository } from 'typeorm'
+import { Column, DataSource, Entity, PrimaryGeneratedColumn, Repository, type EntityManager } from 'typeorm'
 
 const QUEUE = 'injected'
 
@@ -63,8 +63,21 @@ test('a write through the repository is refused, and leaves no row', async () =>
 	assert.equal(rows, 0)
 })
 
-test("with withRepository(), the write belongs to the handler's transaction", async () => {
-	const write = (name: string, manager: EntityManager) => manager.withRepository(effects).save({ name })
+test("with getRepository(), the write belongs to the handler's transaction", async () => {
+	const write = (name: string, manager: EntityManager) => manager.getRepository(Effect).save({ name })
+
+	assert.deepEqual(await outcomeOf(write), { error: undefined, rows: 1 })
+	assert.deepEqual(await outcomeOf(write, new Park('no stock')), { error: 'no stock', rows: 0 })
+})
+
+test("with its target, the write of a custom repository belongs to the handler's transaction", async () => {
+	class Effects extends Repository<Effect> {
+		constructor(dataSource: DataSource) {
+			super(Effect, dataSource.createEntityManager())
+		}
+	}
+	const custom = new Effects(app.get(DataSource))
+	const write = (name: string, manager: EntityManager) => manager.getRepository(custom.target).save({ name })
 
 	assert.deepEqual(await outcomeOf(write), { error: undefined, rows: 1 })
 	assert.deepEqual(await outcomeOf(write, new Park('no stock')), { error: 'no stock', rows: 0 })

@@ -1,4 +1,5 @@
 // Lets a handler only read through a pool of node-postgres. Kysely, Drizzle and TypeORM take their connections there.
+import { leavesSetting } from '../../driver/leftovers.js'
 import { apart, handlerOn, hasContext } from '../../executor/outside.js'
 import { destroy, textOf, type PgClient } from '../pg/pool.js'
 import { ReadOnlyConnection } from './read-only.js'
@@ -38,6 +39,8 @@ class Loan {
 	private readonly connection: ReadOnlyConnection
 	private readonly send: Query
 	private isReleased = false
+	/** Such a client is closed at its release. A refusal would also hit the set-up of Kysely's onCreateConnection(). */
+	private hasSetting = false
 
 	constructor(
 		private readonly pool: Pool,
@@ -64,7 +67,7 @@ class Loan {
 		this.isReleased = true
 		lentQueries.delete(this.client)
 		if (error) return release(error)
-		void this.connection.finish().then(isIdle => release(!isIdle))
+		void this.connection.finish().then(isIdle => release(!isIdle || this.hasSetting))
 	}
 
 	/** Like the client's, it takes a text, a configuration or a cursor, and returns a promise or calls back. */
@@ -81,8 +84,10 @@ class Loan {
 				throw explain(error)
 			}
 		}
-		const answer = this.connection.run(handlerOn(this.pool), { text: textOf(query), send })
+		const handler = handlerOn(this.pool)
+		const answer = this.connection.run(handler, { text: textOf(query), send })
 
+		if (handler && leavesSetting(textOf(query))) this.hasSetting = true
 		if (!callback) return answer
 		answer.then(result => process.nextTick(callback, null, result), error => process.nextTick(callback, error))
 	}

@@ -8,6 +8,9 @@ import { ReadOnlyConnection } from './read-only.js'
 type Send = (query: Query) => void
 
 interface Query extends PromiseLike<unknown> {
+	text: string
+	/** The queries of a batch. */
+	parts?: Query[]
 	handler: Send
 	settled: boolean
 	run(): void
@@ -85,7 +88,10 @@ class Reservation {
 
 	run(handler: RunningHandler | undefined, query: Query): void {
 		const send = (explain: (error: unknown) => unknown) => this.send(query, explain)
-		const sent = apart(() => this.connection.run(handler, { text: '', send }))
+		const sent = apart(async () => {
+			for (const part of query.parts ?? [query]) handler?.checkSettings(part.text)
+			await this.connection.run(handler, { text: '', send })
+		})
 
 		sent.catch(error => query.settled || query.reject(error))
 	}

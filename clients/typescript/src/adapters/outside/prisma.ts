@@ -13,6 +13,8 @@ interface Transaction {
 
 interface Request {
 	action: string
+	/** Only a raw query has a text. */
+	args?: { query?: unknown } | undefined
 	transaction?: Transaction | undefined
 }
 
@@ -89,6 +91,7 @@ class Guard {
 	}
 
 	private async sendReadOnly(handler: RunningHandler, request: Request): Promise<unknown> {
+		if (typeof request.args?.query === 'string') handler.checkSettings(request.args.query)
 		try {
 			return await this.send(request)
 		} catch (error) {
