@@ -204,10 +204,16 @@ const actions: Record<string, (step: Step, context: Context) => unknown> = {
 	exit: () => process.kill(process.pid, 'SIGKILL'),
 }
 
-function run(message: Context['message'], tx: unknown, signal: AbortSignal): Promise<void> {
-	const { attempts } = message.payload
+function* lazily(steps: Step[], context: Context): Generator<Promise<void>> {
+	yield runList(steps, context)
+}
 
-	return runList(attempts[message.attempt - 1] ?? attempts.at(-1)!, { message, tx, signal })
+function run(message: Context['message'], tx: unknown, signal: AbortSignal): unknown {
+	const { attempts } = message.payload
+	const steps = attempts[message.attempt - 1] ?? attempts.at(-1)!
+	const context = { message, tx, signal }
+
+	return steps[0]?.do === 'lazy' ? lazily(steps[0].steps, context) : runList(steps, context)
 }
 
 async function runBatch(messages: Context['message'][], tx: unknown, signal: AbortSignal): Promise<void> {
