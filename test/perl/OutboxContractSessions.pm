@@ -91,7 +91,7 @@ sub _check_next_attempt
 sub _check_reuse
 {
 	my ($workers) = @_;
-	my @direct = grep { $_->label ne 'kit' } @$workers;
+	my @direct = grep { $_->label !~ /^kit/ } @$workers;
 	my @messages = map { "reuse/$_" } 1 .. 9;
 	my @failures = (step(fail => 'no'), step(sql => 'SELECT 1 / 0'), step(retry_after => 0));
 

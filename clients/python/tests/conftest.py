@@ -25,6 +25,7 @@ def pytest_configure():
             "replica": default | {"TEST": {"MIRROR": "default"}},
             "other": default | {"NAME": "other"},
             "tenants": default | {"ENGINE": "tenant_backend"},
+            "schemas": default | {"ENGINE": "schema_backend"},
         }
     )
 

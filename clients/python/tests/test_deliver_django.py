@@ -84,3 +84,11 @@ def test_a_worker_runs_beside_the_transaction_of_an_application(queue, shop, dja
     with django_db_blocker.unblock(), transaction.atomic():
         call_command(Command(), queue.name, "--until-idle")
     assert shop.effects() == ["1"]
+
+
+def test_a_callback_may_write_to_another_alias_as_in_a_worker(shop, other_database, django_db_blocker):
+    queue = Queue(shop.queue)
+    queue.on("placed")(lambda event: transaction.on_commit(lambda: Effect.objects.using("other").create(name="late")))
+    with django_db_blocker.unblock():
+        queue.deliver("order", 1, "placed", {})
+    assert other_database.execute("SELECT name FROM effects").fetchall() == [("late",)]

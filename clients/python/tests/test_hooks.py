@@ -309,3 +309,16 @@ def test_a_hook_may_remove_its_note_at_its_end(shop):
     shop.put("1")
     shop.work(queue)
     assert (shop.effects(), users) == (["a"], ["billing"])
+
+
+def test_the_error_at_the_end_of_a_plain_hook_names_the_remedy(shop, queue, caplog):
+    @queue.around
+    @contextmanager
+    def veto(event):
+        yield
+        raise ValueError("too late")
+
+    shop.put(1)
+    shop.work(queue)
+    (message,) = caplog.messages
+    assert (shop.effects(), "pass_transaction=True" in message, "too late" in message) == (["1"], True, True)

@@ -8,7 +8,7 @@ from flask import Flask, abort
 from flask_sqlalchemy import SQLAlchemy
 from flask_sqlalchemy.track_modifications import models_committed
 
-from pg_outbox import OutsideTransaction, Worker
+from pg_outbox import Worker
 from pg_outbox.sqlalchemy import Queue, enqueue
 
 db = SQLAlchemy()
@@ -138,14 +138,14 @@ def test_deliver_stays_in_the_transaction_of_the_test(shop, app, queue):
     assert shop.effects() == []
 
 
-def test_a_request_that_enqueues_after_its_last_commit_fails(shop, app):
+def test_a_request_that_enqueues_after_its_last_commit_is_warned(shop, app, caplog):
     @app.post("/")
     def place():
         save("a")
         return str(enqueue(db.session, "order", 1, "placed", {}))
 
-    with pytest.raises(OutsideTransaction, match="before the commit"):
-        app.test_client().post("/")
+    response = app.test_client().post("/")
+    assert (response.status_code, response.text in caplog.text) == (200, True)
 
 
 def test_a_request_that_aborts_drops_its_change_and_its_event(shop, app):

@@ -2,7 +2,7 @@
 
 import os
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
+from contextlib import asynccontextmanager, contextmanager, suppress
 from unittest.mock import patch
 
 import pytest
@@ -11,7 +11,6 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy_models import Base, Effect
 
-from pg_outbox import OutsideTransaction
 from pg_outbox.sqlalchemy import AsyncQueue, Queue, aenqueue, enqueue
 
 
@@ -324,9 +323,8 @@ def test_enqueue_and_deliver_use_the_bind_of_a_write(shop, routing_sessions):
 
 
 @pytest.mark.parametrize("end", ["close", "savepoint", "commit", "rollback"])
-def test_a_session_refuses_to_drop_the_event_of_a_change_that_it_has_committed(shop, engine, caplog, end):
-    is_dropped = end in ("close", "savepoint")
-    with pytest.raises(OutsideTransaction) if is_dropped else nullcontext() as raised, Session(engine) as session:
+def test_a_session_names_the_event_that_it_drops(shop, engine, caplog, end):
+    with Session(engine) as session:
         session.add(Effect(name="a repository commits"))
         session.commit()
         event_id = enqueue(session, "order", 1, "placed", {})
@@ -334,10 +332,18 @@ def test_a_session_refuses_to_drop_the_event_of_a_change_that_it_has_committed(s
             session.begin_nested().commit()
         elif end != "close":
             getattr(session, end)()
-    assert (stored_events(shop, event_id), caplog.messages) == (end == "commit", [])
-    assert not is_dropped or str(event_id) in str(raised.value)
-    with session:
-        assert (session.scalars(select(Effect.name)).all(), engine.pool.checkedout()) == (["a repository commits"], 1)
+    assert stored_events(shop, event_id) == (end == "commit")
+    assert [str(event_id) in message for message in caplog.messages] == [True] * (end in ("close", "savepoint"))
+
+
+async def test_a_request_that_fails_after_a_commit_and_an_event_keeps_its_own_error():
+    engine = create_async_engine("postgresql+psycopg://")
+    with pytest.raises(KeyError):
+        async with async_sessionmaker(engine)() as session:
+            await session.commit()
+            await aenqueue(session, "order", 1, "placed", {})
+            raise KeyError
+    await engine.dispose()
 
 
 def test_a_session_that_drops_an_event_with_its_change_only_names_it(shop, engine, caplog):

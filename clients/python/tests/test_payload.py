@@ -349,7 +349,7 @@ def test_a_model_that_loses_no_value_is_written():
 
 
 @pytest.mark.parametrize("wrap", ["{}", '{{"specversion": "1.0", "type": "placed", "data": {}}}'])
-def test_a_long_number_keeps_its_digits_under_each_annotation(wrap):
+def test_a_long_number_keeps_its_digits_as_an_int_or_a_decimal(wrap):
     class Exact(pydantic.BaseModel):
         total: Decimal
         count: Decimal
@@ -357,8 +357,9 @@ def test_a_long_number_keeps_its_digits_under_each_annotation(wrap):
 
     text = wrap.format(f'{{"total": {TOTAL}, "count": {2**80 + 1}, "rate": 0.1}}')
     expected = {"total": TOTAL, "count": 2**80 + 1, "rate": 0.1}
-    for kind in Any, dict, dict[str, Any], dict[str, float | Decimal]:
-        assert received(kind, text).payload == expected
+    for kind in Any, dict, dict[str, Any]:
+        assert received(kind, text).payload == expected | {"total": float(TOTAL)}
+    assert received(dict[str, float | Decimal], text).payload == expected
     for kind in Exact, Exact | None, Exact | PaidModel:
         assert vars(received(kind, text).payload) == expected
 
@@ -418,6 +419,50 @@ def test_a_field_that_is_no_argument_of_its_dataclass_arrives():
 
     stamped = Stamped()
     assert received(Stamped, codec.write(stamped)).payload == stamped
+
+
+def test_a_field_that_its_dataclass_computes_keeps_that_value():
+    @dataclass
+    class Halved:
+        total: int
+        half: Any = field(init=False)
+        third: Any = field(init=False, default=None)
+
+        def __post_init__(self):
+            self.half, self.third = Decimal(self.total) / 2, Decimal(self.total) / 3
+
+    assert received(Halved, codec.write(Halved(3))).payload == Halved(3)
+
+
+def test_a_long_fraction_is_a_float_in_a_model_unless_its_field_has_a_decimal():
+    class Part(pydantic.BaseModel, strict=True):
+        exact: list[Decimal] = pydantic.Field(alias="sums")
+        rate: float
+
+    class Report(pydantic.BaseModel, strict=True):
+        either: float | str
+        loose: dict
+        value: pydantic.JsonValue
+        parts: dict[str, Part | None]
+
+    part = '{"sums": [N], "rate": N}'
+    text = f'{{"either": N, "loose": {{"a": N}}, "value": N, "parts": {{"a": {part}}}}}'.replace("N", str(TOTAL))
+    near = float(TOTAL)
+    expected = Report(either=near, loose={"a": near}, value=near, parts={"a": Part(sums=[TOTAL], rate=near)})
+    assert received(Report, text).payload == expected
+    assert received(pydantic.RootModel[list[Decimal]], f"[{TOTAL}]").payload.root == [TOTAL]
+
+
+def test_secrets_in_a_set_and_a_validator_that_needs_a_context_are_refused_with_the_remedy():
+    class Keys(pydantic.BaseModel):
+        keys: set[pydantic.SecretStr]
+
+    class Rated(pydantic.BaseModel):
+        total: Annotated[int, pydantic.AfterValidator(lambda total, info: total * info.context["rate"])]
+
+    for model in Keys(keys={"hidden"}), Rated.model_validate({"total": 1}, context={"rate": 1}):
+        with pytest.raises(TypeError, match="model_dump"):
+            codec.write(model)
 
 
 def test_an_alias_in_a_dataclass_of_pydantic_fails():

@@ -1,4 +1,4 @@
-"""A worker keeps its connections, and nothing of one attempt reaches the next. The common suite has the plain cases."""
+"""Nothing of one attempt reaches the next, and nothing from connecting is lost. The common suite has plain cases."""
 
 import threading
 from contextlib import contextmanager
@@ -8,9 +8,9 @@ from uuid import uuid4
 import psycopg
 import pytest
 from django.db import connection as django_connection
-from django.db import models, transaction
+from django.db import connections, models, transaction
 from django.db.backends.signals import connection_created
-from sqlalchemy import create_engine, event, text
+from sqlalchemy import create_engine, event, func, select, text
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 from sqlalchemy_models import Effect
@@ -52,7 +52,7 @@ def test_what_connect_has_set_holds_for_each_attempt(shop, role):
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
-def test_an_engine_keeps_its_settings_and_its_connection_after_a_failed_flush(shop, role, driver):
+def test_an_engine_keeps_its_settings_after_a_failed_flush(shop, role, driver):
     engine = create_engine(f"postgresql+{driver}://")
     queue, seen = pg_outbox.sqlalchemy.Queue(shop.queue, sessionmaker(engine)), []
 
@@ -63,13 +63,13 @@ def test_an_engine_keeps_its_settings_and_its_connection_after_a_failed_flush(sh
 
     @queue.on("placed")
     def handle(event, session):
-        seen.append(tuple(session.execute(text(f"{STATE}, pg_backend_pid(), ({LOCKS})")).one()))
+        seen.append(tuple(session.execute(text(f"{STATE}, ({LOCKS})")).one()))
         session.execute(text(f"{LITTER}; SELECT pg_advisory_lock(4711)"))
         session.add(Effect(name="same"))
 
     shop.put(1, 2, 3)
     shop.work(queue)
-    assert seen == [(role, "shop, public", "nobody", seen[0][3], 0)] * 3
+    assert seen == [(role, "shop, public", "nobody", 0)] * 3
     assert (shop.effects(), sorted(shop.errors())) == (["same"], ["2", "3"])
 
 
@@ -117,6 +117,134 @@ def test_django_keeps_the_custom_settings_of_connection_created(shop, django_db_
     finally:
         connection_created.disconnect(set_up)
     assert seen == [("nobody", "eu")] * 2
+
+
+def run_twice(shop, connect, statement, values=None):
+    """Returns the setting app.tenant that each of two handlers has found, and the number of their connections."""
+    queue, seen = pg_outbox.psycopg.Queue(shop.queue, connect), []
+
+    @queue.on("placed")
+    def handle(event, connection):
+        seen.append(connection.execute("SELECT current_setting('app.tenant', true), pg_backend_pid()").fetchone())
+        connection.execute(statement, values)
+
+    shop.put(1, 2)
+    shop.work(queue)
+    assert shop.errors() == {}
+    return [tenant or "" for tenant, _ in seen], len({pid for _, pid in seen})
+
+
+@pytest.fixture
+def functions(shop):
+    shop.connection.execute("""
+        CREATE FUNCTION set_variable(name text, value text) RETURNS text
+            RETURN set_config('app.' || name, value, false);
+        CREATE FUNCTION enter(tenant text) RETURNS text LANGUAGE sql AS $$SELECT set_variable('tenant', tenant)$$;
+        CREATE FUNCTION on_visit() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN PERFORM enter('acme'); RETURN NEW; END$$;
+        CREATE TABLE visits ();
+        CREATE TRIGGER visit AFTER INSERT ON visits EXECUTE FUNCTION on_visit()""")
+    yield
+    shop.connection.execute("DROP TABLE visits; DROP FUNCTION on_visit, enter, set_variable")
+
+
+@pytest.mark.parametrize("statement", ["SELECT 1", "SELECT enter('acme')", "INSERT INTO visits DEFAULT VALUES"])
+def test_a_function_can_set_a_setting_on_connecting_and_in_a_handler(shop, functions, statement):
+    def connect():
+        connection = psycopg.connect()
+        connection.execute("SELECT enter('nobody')")
+        return connection
+
+    assert run_twice(shop, connect, statement)[0] == ["nobody"] * 2
+
+
+@pytest.mark.parametrize(
+    ("statement", "values"),
+    [
+        ("/* why */ set session app.tenant = 'acme'", None),
+        ("SELECT 1; -- why\nSET app.tenant TO 'acme'", None),
+        ("DO $$ BEGIN SET app.tenant = 'acme'; END $$", None),
+        ("DO $$ BEGIN EXECUTE format('SET app.%I = acme', 'tenant'); END $$", None),
+        ("SELECT set_config('app.other', 'x', true), set_config('app.tenant', concat('acme', true), false)", None),
+        ("SELECT %s, set_config(%s, %s, %s)", [True, "app.tenant", "acme", False]),
+        ("RESET ALL", None),
+        ("SELECT pg_try_advisory_lock(4711)", None),
+        ("CREATE TEMP TABLE scratch ()", None),
+        ("SELECT 1 INTO TEMPORARY scratch", None),
+        ("CREATE TABLE pg_temp.scratch ()", None),
+        ("DECLARE kept CURSOR WITH HOLD FOR SELECT 1", None),
+        ("PREPARE kept AS SELECT 1", None),
+        ("LISTEN gossip", None),
+    ],
+)
+def test_a_statement_that_outlasts_its_transaction_ends_the_session(shop, statement, values):
+    assert run_twice(shop, psycopg.connect, statement, values) == (["", ""], 2)
+
+
+@pytest.mark.parametrize(
+    ("statement", "values"),
+    [
+        ("SET LOCAL app.tenant = 'acme'; SET CONSTRAINTS ALL DEFERRED", None),
+        ("UPDATE effects\nSET name = 'reset it' WHERE false", None),
+        ("SELECT set_config('app.tenant', concat('acme', ')'), TRUE)", None),
+        ("SELECT %s, set_config(%s, %s, %s)", [False, "app.tenant", "acme", True]),
+        ("SELECT pg_advisory_xact_lock(4711)", None),
+        ("CREATE TEMP TABLE scratch () ON COMMIT DROP", None),
+    ],
+)
+def test_a_statement_that_ends_with_its_transaction_costs_no_connection(shop, statement, values):
+    assert run_twice(shop, psycopg.connect, statement, values) == (["", ""], 1)
+
+
+def test_a_local_setting_of_sqlalchemy_and_a_failed_flush_cost_no_connection(shop):
+    queue, pids = pg_outbox.sqlalchemy.Queue(shop.queue, sessionmaker(create_engine("postgresql+psycopg://"))), set()
+
+    @queue.on("placed")
+    def handle(event, session):
+        pids.add(session.scalar(select(func.pg_backend_pid(), func.set_config("app.tenant", "acme", True))))
+        session.add(Effect(name="same"))
+
+    shop.put(1, 2, 3)
+    shop.work(queue)
+    assert (len(pids), shop.effects(), sorted(shop.errors())) == (1, ["same"], ["2", "3"])
+
+
+def test_a_hook_that_remembers_its_setting_stays_right(shop):
+    queue, seen = pg_outbox.sqlalchemy.Queue(shop.queue, sessionmaker(create_engine("postgresql+psycopg://"))), []
+
+    @queue.around(pass_transaction=True)
+    @contextmanager
+    def set_once(event, session):
+        if "tenant" not in session.connection().info:
+            session.execute(text("SET app.tenant = 'acme'"))
+            session.connection().info["tenant"] = "acme"
+        yield
+
+    @queue.on("placed")
+    def handle(event, session):
+        seen.append(session.scalar(text("SELECT current_setting('app.tenant')")))
+        if event.aggregate_id == "1":
+            raise ValueError("no")
+
+    shop.put(1, 2, 3)
+    shop.work(queue)
+    assert (seen, list(shop.errors())) == (["acme"] * 3, ["1"])
+
+
+def test_a_backend_that_remembers_its_search_path_stays_right_on_one_connection(shop, django_db_blocker):
+    queue, seen = pg_outbox.django.Queue(shop.queue, using="schemas"), []
+
+    @queue.on("placed")
+    def handle(event):
+        with connections["schemas"].cursor() as cursor:
+            cursor.execute("SELECT current_setting('search_path'), pg_backend_pid()")
+            seen.append(cursor.fetchone())
+        if event.aggregate_id == "1":
+            raise ValueError("no")
+
+    shop.put(1, 2, 3)
+    with django_db_blocker.unblock():
+        shop.work(queue)
+    assert seen == [("acme, public", seen[0][1])] * 3
 
 
 def test_snoozes_and_halved_batches_cost_no_connection(shop):

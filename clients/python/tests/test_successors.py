@@ -6,6 +6,8 @@ import psycopg
 import pytest
 
 from pg_outbox import Worker
+from pg_outbox._driver.transaction import DriverTransaction
+from pg_outbox._executor.attempt import current_attempt
 from pg_outbox.psycopg import AsyncQueue, Queue
 
 # A worker receives ahead once it has handled some messages.
@@ -66,6 +68,30 @@ def test_a_refused_message_does_not_fail_the_commit_before_it(shop, caplog, clie
     shop.work(queue)
     assert (len(taken), [record for record in caplog.records if record.name == "pg_outbox"]) == (1, [])
     assert shop.effects() == [name for name in NAMES if name not in taken]
+
+
+def test_a_commit_whose_answer_comes_after_an_interrupt_costs_its_connection(shop, monkeypatch):
+    """That connection is in the transaction of the next message, whose handler will not run there."""
+    queue, pids, interrupted = Queue(shop.queue, psycopg.connect), [], []
+    usual = DriverTransaction.commit_and_begin
+
+    async def answer_late(transaction, first):
+        refusal = await usual(transaction, first)
+        if not interrupted:
+            interrupted.append(len(pids))
+            current_attempt.get().interrupt(ConnectionError("no answer"))
+        return refusal
+
+    @queue.on("placed")
+    def handle(event, connection):
+        pids.append(connection.info.backend_pid)
+        connection.execute(INSERT, [event.aggregate_id])
+
+    monkeypatch.setattr(DriverTransaction, "commit_and_begin", answer_late)
+    shop.put(*NAMES)
+    shop.work(queue)
+    assert pids[0] not in pids[interrupted[0] :]
+    assert (shop.effects(), shop.errors()) == (NAMES, {})
 
 
 def test_the_next_transaction_has_the_usual_defaults(shop):

@@ -197,6 +197,8 @@ class Run:
                     await self.branches.sleep(0.2)
             case "mark":
                 self.branches.mark()
+                if add_callback := getattr(self.client, "add_callback", None):
+                    add_callback()
             case "note":
                 self.note(step.text)
             case "exit":

@@ -88,6 +88,10 @@ class Client:
         with self.connection.cursor() as cursor:
             cursor.execute(text)
 
+    def add_callback(self):
+        """A callback uses the connection after the commit, when a pooler may have given the session away."""
+        transaction.on_commit(lambda: effects().exists())
+
     async def commit(self):
         self.connection.commit()
 

@@ -1,7 +1,7 @@
 """The blocking client is on psycopg2, and the other on asyncpg."""
 
 from contextlib import asynccontextmanager
-from uuid import UUID
+from uuid import UUID, uuid4
 
 from sqlalchemy import create_engine, insert
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
@@ -12,6 +12,11 @@ import pg_outbox.sqlalchemy
 from pg_outbox.sqlalchemy import AsyncQueue, Queue, aenqueue, enqueue
 
 AUTOCOMMIT = {"isolation_level": "AUTOCOMMIT"}
+WITHOUT_CACHE = {
+    "statement_cache_size": 0,
+    "prepared_statement_cache_size": 0,
+    "prepared_statement_name_func": lambda: f"s{uuid4().hex}",
+}
 
 
 class Base(DeclarativeBase):
@@ -30,7 +35,9 @@ class Effect(Base):
 
 
 def engine_of(create, driver, options):
-    return create(options["url"].replace(":", f"+{driver}:", 1), pool_size=options["poolSize"], max_overflow=0)
+    url = options["url"].replace(":", f"+{driver}:", 1)
+    settings = WITHOUT_CACHE if options["pooler"] and driver == "asyncpg" else {}
+    return create(url, pool_size=options["poolSize"], max_overflow=0, connect_args=settings)
 
 
 class Client:

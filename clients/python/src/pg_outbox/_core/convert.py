@@ -6,6 +6,7 @@ Unknown fields are ignored, so that a producer can add one. An error names the f
 import math
 from collections import abc
 from contextlib import suppress
+from dataclasses import MISSING
 from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
@@ -14,7 +15,8 @@ from typing import Any, Literal, get_args, get_origin
 from uuid import UUID
 
 from .annotations import adapter_of, bare, fields_of, is_choice_of_models, is_model, is_record, is_union, late_fields_of
-from .numbers import fits_float, to_json, with_floats
+from .model_json import json_for
+from .numbers import fits_float, with_floats
 
 # For each scalar, the types of JSON that it is made from, and how.
 _SCALARS: dict[Any, tuple[tuple[type, ...], abc.Callable[[Any], Any]]] = {
@@ -89,11 +91,11 @@ class _Conversion:
         if origin in _MAPPINGS and isinstance(value, dict):
             return self._mapping(arguments, value, path)
         if is_choice_of_models(kind):
-            return self._counted(_choose_model(kind, to_json(value), path), value, path)
+            return self._counted(_choose_model(kind, json_for(kind, value), path), value, path)
         if is_union(kind):
             return self._one_of(arguments, value, path)
         if is_model(kind):
-            return self._counted(kind.model_validate_json(to_json(value)), value, path)
+            return self._counted(kind.model_validate_json(json_for(kind, value)), value, path)
         if hasattr(kind, "model_validate"):
             return self._counted(kind.model_validate(with_floats(value)), value, path)
         if _is_enum(kind):
@@ -179,7 +181,8 @@ class _Conversion:
         self.misfits += len(kinds) - len(fields)
         record = kind(**fields)
         for name in late.keys() & items.keys():
-            object.__setattr__(record, name, self.convert(late[name], items[name], f"{path}.{name}"))
+            if not _has_computed(record, name):
+                object.__setattr__(record, name, self.convert(late[name], items[name], f"{path}.{name}"))
         return record
 
     def _counted(self, model: Any, value: Any, path: str) -> Any:
@@ -218,6 +221,12 @@ def _types_of(kind: Any) -> dict[str, Any] | None:
 def _are_twins(kind: Any, other: Any) -> bool:
     types = _types_of(kind)
     return types is not None and types == _types_of(other)
+
+
+def _has_computed(record: Any, name: str) -> bool:
+    """Returns whether __post_init__() has given a value to this field, which is no argument of the dataclass."""
+    field = record.__dataclass_fields__[name]
+    return field.default_factory is MISSING and getattr(record, name, MISSING) is not field.default
 
 
 def _has_aliases(record: Any) -> bool:

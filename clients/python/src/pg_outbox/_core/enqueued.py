@@ -1,5 +1,6 @@
 """Lists the events of a test's transaction."""
 
+import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -8,7 +9,6 @@ from uuid import UUID
 
 from . import sql
 from .errors import INSUFFICIENT_PRIVILEGE, OutsideTransaction, sqlstate_of
-from .numbers import parse_plain
 
 _ENDLESS = {"Infinity": datetime.max.replace(tzinfo=UTC), "-Infinity": datetime.min.replace(tzinfo=UTC)}
 
@@ -47,7 +47,7 @@ async def list_enqueued(
             raise
         remedy = "call outbox.grant_reader() for it in the test database"
         raise RuntimeError(f"this role may not list events: {remedy}") from error
-    return [_event_of(parse_plain(text)) for (text,) in rows]
+    return [_event_of(json.loads(text)) for (text,) in rows]
 
 
 def _event_of(row: dict[str, Any]) -> EnqueuedEvent:

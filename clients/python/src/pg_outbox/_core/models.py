@@ -24,7 +24,7 @@ def dump(model: Any) -> Any:
     text = json.dumps(plain, allow_nan=False)
     try:
         read = kind.model_validate_json(text) if is_model(kind) else kind.model_validate(json.loads(text))
-    except ValueError as error:
+    except Exception as error:  # A validator can raise anything, for example if it lacks its context.
         raise TypeError(f"{kind.__name__} cannot read its own JSON. {_REMEDY}") from error
     if path := next(_differences(model, read, kind.__name__), None):
         raise TypeError(f"{path} would arrive with another value. {_REMEDY}")
@@ -45,7 +45,7 @@ def _differences(sent: Any, read: Any, path: str) -> Iterator[str]:
     if sent == read:
         return
     is_record = hasattr(type(sent), "model_fields") or dataclasses.is_dataclass(sent)
-    if hasattr(sent, "get_secret_value"):
+    if hasattr(sent, "get_secret_value") or (isinstance(sent, set | frozenset) and isinstance(read, set | frozenset)):
         yield path
     elif isinstance(read, dict) and hasattr(sent, "model_dump"):
         if dump(sent) != read:

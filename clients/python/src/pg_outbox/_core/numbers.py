@@ -10,26 +10,20 @@ def fits_float(number: Decimal | int) -> bool:
     return Decimal(repr(float(number))) == number
 
 
-def _narrow(number: Decimal) -> float | Decimal:
-    return float(number) if fits_float(number) else number
-
-
-# json.loads() would build a decoder for each call with these options.
+# json.loads() would build a decoder for each call with this option.
 parse_decimals = json.JSONDecoder(parse_float=Decimal).decode
 """Reads each fraction as a Decimal."""
-parse_plain = json.JSONDecoder(parse_float=lambda text: _narrow(Decimal(text))).decode
-"""Reads a fraction as a float, or as a Decimal if a float would round it."""
 
 
 def with_floats(value: Any) -> Any:
-    """Turns a result of parse_decimals() into that of parse_plain()."""
+    """Turns a result of parse_decimals() into that of json.loads()."""
     if isinstance(value, list):
         return [with_floats(item) for item in value]
     if isinstance(value, dict):
         return {key: with_floats(item) for key, item in value.items()}
-    return _narrow(value) if isinstance(value, Decimal) else value
+    return float(value) if isinstance(value, Decimal) else value
 
 
 def to_json(value: Any) -> str:
     """Writes parsed JSON again. A number that a float would round becomes a string."""
-    return json.dumps(with_floats(value), default="{:f}".format)
+    return json.dumps(value, default=lambda number: float(number) if fits_float(number) else f"{number:f}")

@@ -5,7 +5,7 @@ change those ways.
 """
 
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Literal, NamedTuple, TypedDict
 from uuid import UUID
@@ -110,39 +110,23 @@ def _call(function: str, arguments: Mapping[str, object]) -> Statement:
 # Without this, the COMMIT after begin_attempt() fails. It fails itself in a failed transaction, and in any later one.
 UNSEAL = "CLOSE outbox_seal"
 
-# A session's advisory locks outlast a rollback. The chain keeps a pooler from giving the session away before their end.
-ROLL_BACK_AND_UNLOCK = "ROLLBACK AND CHAIN; SELECT pg_catalog.pg_advisory_unlock_all()"
+# A session's advisory locks outlast a rollback, and end only some time after its connection is closed.
+UNLOCK = "SELECT pg_catalog.pg_advisory_unlock_all()"
 
+# The chain keeps a pooler from giving the session away before its locks have ended.
+ROLL_BACK_AND_UNLOCK = f"ROLLBACK AND CHAIN; {UNLOCK}"
 
-def session_settings(names: Iterable[str]) -> Statement:
-    """Its rows have what the application has set on connecting, in the order in which it can be set again.
-
-    The server does not list custom settings, such as app.region. It looks for them among these names of the
-    application's statements, and in the functions that those call.
-    """
-    sql = """
-        WITH named AS (SELECT json_array_elements_text({}::json) AS name),
-        custom AS (
-            SELECT name FROM named WHERE strpos(name, '.') > 0
-            UNION
-            SELECT (regexp_matches(prosrc, '[[:alnum:]_]+(?:[.][[:alnum:]_]+)+', 'g'))[1] FROM pg_proc
-            WHERE proname = ANY (ARRAY(SELECT regexp_replace(name, '.*[.]', '') FROM named)::name[]))
-        SELECT name, current_setting(name)
-        FROM (SELECT 'session_authorization', 1
-              UNION SELECT name, 2 FROM pg_settings WHERE source = 'session' AND NOT starts_with(name, 'transaction_')
-              UNION SELECT name, 2 FROM custom
-                  WHERE CASE WHEN lower(name) NOT IN (SELECT lower(name) FROM pg_settings)
-                      THEN current_setting(name, true) <> '' END
-              UNION SELECT 'role', 3) AS setting (name, place)
-        ORDER BY place"""
-    return Statement(sql, [json.dumps(list(names), ensure_ascii=False)])
-
-
-def reset_session(settings: Sequence[Sequence[str]]) -> str:
-    """Does what DISCARD ALL does, but keeps these settings, and the prepared statements that a driver relies on."""
-    calls = ", ".join(f"pg_catalog.set_config({_literal(name)}, {_literal(value)}, false)" for name, value in settings)
-    return f"RESET ALL; CLOSE ALL; UNLISTEN *; DISCARD TEMP; SELECT {calls}, pg_catalog.pg_advisory_unlock_all()"
-
+# Its rows have a name, and the code that the name can run: that of a function, or the trigger of a table.
+# The escapes keep the bytes of any encoding readable.
+FUNCTION_SOURCES = Statement("""
+    SELECT proname::text,
+        encode(convert_to(coalesce(pg_get_function_sqlbody(p.oid), prosrc), getdatabaseencoding()), 'escape')
+    FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace JOIN pg_language l ON l.oid = prolang
+    WHERE nspname NOT IN ('pg_catalog', 'information_schema', 'outbox') AND lanname NOT IN ('c', 'internal')
+    UNION ALL
+    SELECT relname::text, proname::text
+    FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid JOIN pg_proc p ON p.oid = tgfoid
+    WHERE NOT tgisinternal""")
 
 BACKEND_PID = Statement("SELECT pg_backend_pid()")
 

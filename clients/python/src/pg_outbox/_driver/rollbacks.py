@@ -18,13 +18,17 @@ _COMMENT_OR_QUOTED = re.compile(
 _ROLLBACK = re.compile(r"(^|;)\s*(rollback|abort)(\s+(work|transaction))?(\s+and\s+(no\s+)?chain)?\s*(;|$)")
 
 
-def refuse_rollback(attempt: Guard, query: Any, context: Any) -> None:
+def text_of(query: Any, context: Any) -> str:
     """The query can be one that psycopg composes. `context` is then its connection or cursor."""
     if isinstance(query, bytes):
-        query = query.decode(errors="replace")
-    elif hasattr(query, "as_string"):
-        query = query.as_string(context)
-    if isinstance(query, str) and _has_rollback(query.lower()):
+        return query.decode(errors="replace")
+    if hasattr(query, "as_string"):
+        return str(query.as_string(context))
+    return query if isinstance(query, str) else ""
+
+
+def refuse_rollback(attempt: Guard, text: str) -> None:
+    if _has_rollback(text.lower()):
         attempt.refuse("a handler cannot send ROLLBACK: raise an exception, or use a savepoint")
 
 

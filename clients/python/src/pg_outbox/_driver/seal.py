@@ -6,7 +6,7 @@ from functools import lru_cache
 from types import FunctionType, MethodType
 from typing import Any
 
-from .rollbacks import refuse_rollback
+from .rollbacks import refuse_rollback, text_of
 from .transaction import Guard
 
 # What these methods return can run statements, so it is sealed too.
@@ -84,8 +84,20 @@ class SealedConnection:
 
     def _admit(self, name: str, arguments: tuple[Any, ...], options: dict[str, Any]) -> None:
         self._attempt.check()
-        if name.startswith(_STATEMENTS):
-            refuse_rollback(self._attempt, arguments[0] if arguments else options.get("query"), self._target)
+        if name.startswith(_STATEMENTS) or name in ("prepare", "stream"):
+            text = text_of(arguments[0] if arguments else options.get("query"), self._target)
+            refuse_rollback(self._attempt, text)
+            self._attempt.note_statement(text, self._values_of(arguments, options))
+        elif name == "add_listener":
+            self._attempt.note_statement("LISTEN channel")
+        elif options.get("withhold"):
+            self._attempt.note_statement("DECLARE name CURSOR WITH HOLD")
+
+    def _values_of(self, arguments: tuple[Any, ...], options: dict[str, Any]) -> Any:
+        """psycopg takes a statement's values as one argument, and asyncpg as several."""
+        if len(arguments) == 2 and isinstance(arguments[1], list | tuple | dict):
+            return arguments[1]
+        return options.get("params", arguments[1:])
 
     def _lend_on(self, name: str, result: Any) -> Any:
         can_run = name in _MAKERS and hasattr(result, "executemany")
