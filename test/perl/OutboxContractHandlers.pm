@@ -270,6 +270,17 @@ sub _check_lasting
 	return;
 }
 
+sub _check_lazy_work
+{
+	my ($workers) = @_;
+
+	$_->put('lazy/1', [ step(lazy => work()) ], [ work() ]) foreach @$workers;
+	each_is_done($workers, 'work that a handler returns without running it is not lost', 'lazy/1');
+	each_is($workers, '... but fails its attempt', sub { $_->attempts_of('lazy/1') }, '2');
+	eventually($workers, '... for that reason', sub { grep { $_->{error} =~ /\breturned\b/ } $_->log_of('lazy/1') });
+	return;
+}
+
 # What a handler, and other code of its process, may do outside the handler's transaction.
 sub check_outside
 {
@@ -286,6 +297,7 @@ sub check_outside
 	_check_lasting(\@with_steps, 'a meant write', '1:a, 1 events', step(meant => $write, $event));
 	_check_lasting(\@with_steps, 'a request beside a handler', '1:a, 1 events',
 		$read, step(request => $read, $write, step(enqueue => 'issued')));
+	_check_lazy_work(\@with_steps);
 	return;
 }
 

@@ -6,12 +6,13 @@ import json
 import os
 import signal
 import sys
+from functools import partial
 from typing import Any
 from urllib.parse import quote
 
 import hooks
 import signals
-from steps import Script, Step, finish, run_async, run_blocking, start_web_server
+from steps import Script, Step, finish, is_lazy, run_async, run_blocking, start_web_server
 
 from pg_outbox import Event, Worker
 
@@ -19,15 +20,17 @@ from pg_outbox import Event, Worker
 def register(queue: Any, client: Any, options: dict[str, Any], first: list[Step], **choice: str) -> None:
     """The handler runs the steps `first` before those of each message."""
 
-    def blocking(event: Event[Script], *handle: Any) -> None:
-        run_blocking(client(*handle), [event], options["gates"], first)
+    def blocking(event: Event[Script], *handle: Any) -> object:
+        run = partial(run_blocking, client(*handle), [event], options["gates"], first)
+        return run if is_lazy(event) else run()
 
     def blocking_batch(events: list[Event[Script]], *handle: Any) -> None:
         signals.emit(batch=[str(event.id) for event in events])
         run_blocking(client(*handle), events, options["gates"], first)
 
-    async def concurrent(event: Event[Script], handle: Any) -> None:
-        await run_async(client(handle), [event], options["gates"], first)
+    async def concurrent(event: Event[Script], handle: Any) -> object:
+        run = partial(run_async, client(handle), [event], options["gates"], first)
+        return run if is_lazy(event) else await run()
 
     async def concurrent_batch(events: list[Event[Script]], handle: Any) -> None:
         signals.emit(batch=[str(event.id) for event in events])

@@ -195,6 +195,8 @@ class Run:
                 with multiprocessing.get_context("fork").Pool(1) as pool:
                     pool.apply_async(time.sleep, [3600])
                     await self.branches.sleep(0.2)
+            case "lazy":
+                await self.all_of(step.steps)
             case "mark":
                 self.branches.mark()
                 if add_callback := getattr(self.client, "add_callback", None):
@@ -270,13 +272,20 @@ def error_of(step: Step) -> Exception:
     return ValueError(f"unknown step {step.do}")
 
 
+def _steps_of(event: Event[Script]) -> list[Step]:
+    attempts = event.payload.attempts
+    return attempts[min(event.attempt, len(attempts)) - 1]
+
+
+def is_lazy(event: Event[Script]) -> bool:
+    return [step.do for step in _steps_of(event)] == ["lazy"]
+
+
 async def _run(
     client: Any, branches: Threads | Tasks, events: list[Event[Script]], gates: str, first: list[Step]
 ) -> None:
     for event in events:
-        attempts = event.payload.attempts
-        steps = attempts[min(event.attempt, len(attempts)) - 1]
-        await Run(client, branches, event, Path(gates)).all_of(first + steps)
+        await Run(client, branches, event, Path(gates)).all_of(first + _steps_of(event))
 
 
 def run_blocking(client: Any, events: list[Event[Script]], gates: str, first: list[Step]) -> None:
