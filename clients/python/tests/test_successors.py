@@ -95,16 +95,18 @@ def test_a_commit_whose_answer_comes_after_an_interrupt_costs_its_connection(sho
 
 
 def test_the_next_transaction_has_the_usual_defaults(shop):
-    queue, seen = Queue(shop.queue, psycopg.connect), set()
+    queue, seen, changed = Queue(shop.queue, psycopg.connect), set(), []
 
     @queue.on("placed")
     def handle(event, connection):
         seen.add(connection.execute("SELECT current_setting('transaction_isolation'), current_user").fetchone())
-        connection.execute("SET default_transaction_isolation = serializable; SET ROLE pg_monitor")
+        if not changed and leased_after(shop, event.aggregate_id):
+            changed.append(event.aggregate_id)
+            connection.execute("SET default_transaction_isolation = serializable; SET ROLE pg_monitor")
 
     shop.put(*NAMES)
     shop.work(queue)
-    assert (seen, shop.errors()) == ({("read committed", shop.connection.info.user)}, {})
+    assert (len(changed), seen, shop.errors()) == (1, {("read committed", shop.connection.info.user)}, {})
 
 
 async def test_a_slow_commit_does_not_keep_the_next_message(shop):
