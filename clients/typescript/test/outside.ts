@@ -105,7 +105,7 @@ function ofEachClient(connect: Connect) {
 
 		// An adapter refuses the statement, or closes its connection.
 		await drain(f, (_, root) => f.send(root, "SELECT set_config('app.tenant', 'north', false)")).catch(() => {})
-		assert.match(String((await f.stored('last_error'))[0] ?? 'none'), /^none$|would outlast/)
+		assert.match(String(await f.stored('last_error')), /^$|would outlast/)
 		assert.deepEqual((await Promise.all([look(), look(), look()])).flat().flatMap(Object.values), ['', '', ''])
 	})
 
