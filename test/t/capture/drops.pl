@@ -20,6 +20,7 @@ my $CREATE = qq{CREATE TABLE app."T" $COLUMNS};
 my $PARTITIONED = qq{$CREATE PARTITION BY LIST (id); CREATE TABLE app.first PARTITION OF app."T" FOR VALUES IN (0);
 	CREATE TABLE app.rest PARTITION OF app."T" DEFAULT};
 my $RENAME = qq{ALTER TABLE app."T" RENAME TO former; $CREATE};
+my $DUMP_SETTINGS = 'SET check_function_bodies = off; SET row_security = off';
 my $REFUSED = qr/ERROR: +2BP01:/;
 
 my $node = new_cluster('main', extra => "outbox.workers = 0\nclient_min_messages = error");
@@ -102,7 +103,7 @@ sub check_ordinary_work
 	return;
 }
 
-# The extension lets such a restore end the capture. The kit cannot, but keeps the table and its consumers as they are.
+# The extension lets such a restore end the capture. The kit cannot, but publishes none of its rows.
 sub check_older_dump
 {
 	my ($ending, $call, $dump) = @_;
@@ -147,8 +148,13 @@ sub check_restores
 	return if $ending ne 'uncapture';
 
 	fresh($CREATE, $call);
-	like(migrate("SET check_function_bodies = off; SET row_security = off; $DROP"),
-		$REFUSED, "$db: a migration is refused after a baseline that is a dump");
+	like(migrate("$DUMP_SETTINGS; $DROP"), $REFUSED, "$db: a migration is refused after a baseline that is a dump");
+	fresh('CREATE TABLE app."T" (id int NOT NULL UNIQUE, total int)',
+		q{SELECT outbox.capture('app."T"', 'order', '{id}'); CREATE TABLE app.keyless (LIKE app."T")},
+		$CALLS{unadopt} =~ s/"T"/keyless/r);
+	like(migrate("$DUMP_SETTINGS; $DROP"), $REFUSED, '... also if the key is not a primary one');
+	is(migrate(qq{$DUMP_SETTINGS; INSERT INTO app."T" VALUES (0, 1)}), '', '... but its rows pass, beside any table');
+	migrate(q{SELECT outbox.unadopt('app.keyless')});
 
 	# The extension's triggers then have other names than those which the dump drops.
 	fresh($CREATE, $call);
