@@ -19,6 +19,7 @@ import pg_outbox.django
 import pg_outbox.psycopg
 import pg_outbox.sqlalchemy
 from pg_outbox import Snooze
+from pg_outbox._core.sql import Statement
 
 STATE = "SELECT current_user::text, current_setting('search_path'), current_setting('app.tenant', true)"
 LITTER = "SET ROLE NONE; SET search_path = acme, public; SET app.tenant = 'acme'"
@@ -117,6 +118,28 @@ def test_django_keeps_the_custom_settings_of_connection_created(shop, django_db_
     finally:
         connection_created.disconnect(set_up)
     assert seen == [("nobody", "eu")] * 2
+
+
+def test_django_runs_the_callbacks_of_an_attempt_that_costs_a_pooled_session(shop, django_db_blocker, monkeypatch):
+    # Behind a pooler, the server's process id differs from the one that the driver has got.
+    monkeypatch.setattr("pg_outbox._adapters.django.BACKEND_PID", Statement("SELECT 0"))
+    queue, called = pg_outbox.django.Queue(shop.queue), []
+
+    def callback(aggregate_id):
+        with django_connection.cursor() as cursor:
+            cursor.execute("SELECT %s::text", [aggregate_id])
+            called.append(cursor.fetchone()[0])
+
+    @queue.on("placed")
+    def handle(event):
+        with django_connection.cursor() as cursor:
+            cursor.execute("SET app.tenant = 'acme'")
+        transaction.on_commit(partial(callback, event.aggregate_id))
+
+    shop.put(1, 2)
+    with django_db_blocker.unblock():
+        shop.work(queue)
+    assert (sorted(called), shop.errors()) == (["1", "2"], {})
 
 
 def run_twice(shop, connect, statement, values=None):

@@ -119,6 +119,12 @@ function ofEachClient(connect: Connect) {
 		assert.deepEqual(await f.effects(), isRun ? ['listed'] : [])
 	})
 
+	it('returns a function of meant work to its caller', async () => {
+		const unsubscribe = () => {}
+
+		assert.equal(await outsideTransaction(() => unsubscribe), unsubscribe)
+	})
+
 	it('refuses the write of a handler that goes on after its timeout', async t => {
 		const f = await Fixture.begin(t, extensionUrl, connect)
 		let written: Promise<unknown> | undefined

@@ -66,7 +66,7 @@ export interface Message<Payload = unknown, Type extends string = string> extend
 	eventType: Type
 	aggregateType: string
 	aggregateId: string
-	/** Parsed JSON, with a string for each number that would be rounded. Only a schema checks its type at run time. */
+	/** Parsed JSON, with a string for each integer that would be rounded. Only a schema checks its type at run time. */
 	payload: Payload
 }
 

@@ -122,7 +122,7 @@ export function apart<Result>(work: () => Result): Result {
 /**
  * Runs work that is meant to commit by itself, and returns its result. In it, a handler may write through the pool or
  * the root client, and `enqueue()` needs no transaction. No rollback undoes that work, and each retry repeats it.
- * Like a handler, the work can return a list of promises, but no query or function that nothing runs.
+ * Like a handler, the work can return a list of promises, but no query that nothing runs.
  *
  * @example
  * await outsideTransaction(() => pool.query('INSERT INTO tries VALUES ($1)', [event.eventId]))
@@ -133,7 +133,8 @@ export function outsideTransaction<Result>(work: () => Result): Promise<Awaited<
 		const result = await work()
 		const lazyWork = await finishResult(result)
 
-		if (lazyWork) refuse(lazyWork, 'the work of outsideTransaction()')
+		// A function is the caller's to use, such as one that ends a subscription.
+		if (lazyWork && typeof result !== 'function') refuse(lazyWork, 'the work of outsideTransaction()')
 		return result
 	})
 }
