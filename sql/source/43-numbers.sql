@@ -17,15 +17,15 @@ DECLARE
     drawn bigint;
     keyless text;
 BEGIN
-    -- Each dump begins with these settings. pg_restore --clean drops a table's keys, is refused the table, and goes on.
+    -- Each dump begins with these settings. pg_restore --clean drops a table's key, is refused the table, and goes on.
     IF NOT current_setting('check_function_bodies')::boolean AND NOT current_setting('row_security')::boolean THEN
         SELECT string_agg(DISTINCT t.tgrelid::regclass::text, ', ') INTO keyless FROM pg_trigger t
         JOIN pg_locks written ON written.relation = t.tgrelid AND written.pid = pg_backend_pid()
         WHERE t.tgname ~ '^outbox_(capture_[0-9]+_row|adopted)$' AND written.mode = 'RowExclusiveLock'
-          AND NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = t.tgrelid AND i.indisunique);
+          AND NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = t.tgrelid AND i.indisprimary);
         IF keyless IS NOT NULL THEN
             RAISE object_not_in_prerequisite_state USING MESSAGE = 'a restore cannot publish its rows as events',
-                DETAIL = format('They may be old ones, because table %s has no unique key now.', keyless),
+                DETAIL = format('They may be old ones, because table %s has no primary key now.', keyless),
                 HINT = 'Call outbox.uncapture() or outbox.unadopt(), and repeat the restore. To get events for new '
                        'rows, capture or adopt the table again afterwards.';
         END IF;

@@ -30,10 +30,10 @@ BEGIN
                 HINT = 'Retry the transaction.';
         END IF;
 
-        -- Each dump begins with those two settings, and --clean drops the table's keys first. After a refusal it would
-        -- go on, add its rows to the old ones, and publish them. While a key exists, it cannot double a row.
+        -- Each dump begins with those two settings, and --clean drops the primary key first. After a refusal it would
+        -- go on, add its rows to the old ones, and publish them. While that key exists, it cannot double a row.
         IF is_restore AND NOT EXISTS (SELECT FROM pg_trigger t JOIN pg_index i ON i.indrelid = t.tgrelid
-                                      WHERE t.oid = dropped.objid AND i.indisunique) THEN
+                                      WHERE t.oid = dropped.objid AND i.indisprimary) THEN
             replaced := replaced || dropped.table_name;
             CONTINUE;
         END IF;

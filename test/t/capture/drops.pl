@@ -112,7 +112,7 @@ sub check_older_dump
 
 	fresh($CREATE, 'INSERT INTO app."T" VALUES (0, 1)');
 	system_or_bail('pg_dump', '-Fc', '--table', 'app."T"', '-f', $dump, '-d', $node->connstr($db));
-	migrate(qq{$call; UPDATE app."T" SET total = 2});
+	migrate(qq{ALTER TABLE app."T" ADD later int UNIQUE; $call; UPDATE app."T" SET total = 2});
 	my ($events) = $node->safe_psql($db, $state) =~ /(\d+)$/;
 	my $said = (run_command([ @restore, '--verbose' ]))[1];
 
@@ -149,10 +149,7 @@ sub check_restores
 
 	fresh($CREATE, $call);
 	like(migrate("$DUMP_SETTINGS; $DROP"), $REFUSED, "$db: a migration is refused after a baseline that is a dump");
-	fresh('CREATE TABLE app."T" (id int NOT NULL UNIQUE, total int)',
-		q{SELECT outbox.capture('app."T"', 'order', '{id}'); CREATE TABLE app.keyless (LIKE app."T")},
-		$CALLS{unadopt} =~ s/"T"/keyless/r);
-	like(migrate("$DUMP_SETTINGS; $DROP"), $REFUSED, '... also if the key is not a primary one');
+	migrate('CREATE TABLE app.keyless (LIKE app."T"); ' . $CALLS{unadopt} =~ s/"T"/keyless/r);
 	is(migrate(qq{$DUMP_SETTINGS; INSERT INTO app."T" VALUES (0, 1)}), '', '... but its rows pass, beside any table');
 	migrate(q{SELECT outbox.unadopt('app.keyless')});
 

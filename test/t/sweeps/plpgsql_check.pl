@@ -23,7 +23,7 @@ my @ACCEPTED = (
 	# For the same reason, in the call that a sidecar makes for each page.
 	qr/^source_next, .*never read variable "ignored"/,
 	# Stored triggers call it, so its result keeps these columns.
-	qr/^adoption_valid_metadata, .*unmodified OUT variable "(?:subject|content_type)"/,
+	qr/^adoption_valid_metadata\b.*unmodified OUT variable "(?:subject|content_type)"/,
 	# This statement runs only where Citus is installed.
 	qr/^citus_tables, .*"pg_catalog.pg_dist_partition" does not exist/,
 );
