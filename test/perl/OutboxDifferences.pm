@@ -155,6 +155,7 @@ our @LIST = (
 		'published: refunded, block: none, flush: t', 'published: nothing, block: critical, flush: f', $BLOCK),
 	_incident('a redrive of a skipped dead letter', '1 done', 'error 55000',
 		'`redrive()` refuses a skipped dead letter'),
+	_incident('an archive that flushes no insert', 'removed', 'kept', 'needs the setting `fsync_after_insert`'),
 	_incident('a restored base backup', 'published: tested', 'published: nothing',
 		'A server that starts from a base backup is not armed'),
 	_incident(q{a queue with the name of another's consumer}, 'left for its client: 0', 'left for its client: 1',

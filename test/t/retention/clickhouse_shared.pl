@@ -4,13 +4,12 @@
 use strict;
 use warnings;
 
-use IO::Socket::INET;
 use OutboxArchive;
 use OutboxClickhouse;
+use OutboxClickhouseMock;
 use OutboxHistory;
 use OutboxLife;
 use OutboxTest;
-use POSIX ();
 use Test::More;
 
 needs_test_points();
@@ -106,31 +105,7 @@ like(purge_all($two, $db), qr/^kept\|10\|.*engine Memory/, 'and so do those that
 
 # ---------------------------------------------------- a user who may only insert
 
-# This stands in for a newer ClickHouse, since that of the tests has no privileges on tables.
-sub answer_insert_only
-{
-	my ($client) = @_;
-	my $head = do { local $/ = "\r\n\r\n"; <$client> };
-	read($client, my $request, ($head =~ /^Content-Length: (\d+)/m)[0]);
-	my ($status, $body) = (500, 'Code: 497. DB::Exception: Not enough privileges.');
-
-	($status, $body) = (200, '') if $request =~ /^INSERT/;
-	($status, $body) = (200, "answer\t1\t\n") if $request =~ /system\.settings/;
-	($status, $body) = (200, "answer\t\n") if $request =~ /any\(engine\)/;
-	($status, $body) = (200, "answer\t" . ($request =~ /name = 'old'/ ? 0 : 1) . "\t0\n") if $request =~ /fsync_after/;
-	($status, $body) = (200, "answer\t1\t1\n") if $request =~ /fsync_after/ && $request =~ /name = 'hasty'/;
-	print {$client} "HTTP/1.1 $status Status\r\nConnection: close\r\nContent-Length: " . length($body) . "\r\n\r\n$body";
-	return close($client);
-}
-
-my $listener = IO::Socket::INET->new(LocalAddr => '127.0.0.1', Listen => 5, Timeout => 120) or die "listen: $!";
-my $mock = fork() // die "fork: $!";
-if ($mock == 0)
-{
-	while (my $client = $listener->accept) { answer_insert_only($client) }
-	POSIX::_exit(0);
-}
-my $mock_url = 'http://archive@127.0.0.1:' . $listener->sockport;
+my ($mock, $mock_url) = start_clickhouse_mock();
 alter_system($two, "outbox.archive_url = '$mock_url/old'");
 like(purge_all($two, $db), qr/^kept\|10\|.*Grant SELECT/, 'a table that may replace rows and cannot be searched gets nothing');
 alter_system($two, "outbox.archive_url = '$mock_url/hasty'");

@@ -4,6 +4,8 @@
 use strict;
 use warnings;
 
+use OutboxArchive qw(purge_all);
+use OutboxClickhouseMock;
 use OutboxCluster;
 use OutboxLife qw(alter_system);
 use OutboxRivals qw(create_outside);
@@ -130,6 +132,20 @@ sub absent_standby
 	return "left in NATS: $left";
 }
 
+sub hasty_archive
+{
+	my ($side) = @_;
+	my ($mock, $url) = start_clickhouse_mock();
+
+	alter_system($side->{node}, "outbox.archive_url = '$url/hasty'");
+	await_on($side, q{SELECT current_setting('outbox.archive_url') <> ''});
+	my ($action) = purge_all($side->{node}, 'postgres') =~ /^(\w+)/;
+
+	kill('KILL', $mock);
+	waitpid($mock, 0);
+	return $action;
+}
+
 foreach my $side (@sides)
 {
 	sql_on($side, q{SELECT outbox.enqueue('order', 'small', 'placed', '{}')});
@@ -142,7 +158,8 @@ compare_answers(
 	'a redrive of a skipped dead letter' => \&skipped_dead_letter,
 	'a restored base backup' => \&base_backup,
 	q{a queue with the name of another's consumer} => \&taken_name,
-	'a queue without its synchronous standby' => \&absent_standby);
+	'a queue without its synchronous standby' => \&absent_standby,
+	'an archive that flushes no insert' => \&hasty_archive);
 
 end_sides();
 done_testing();
