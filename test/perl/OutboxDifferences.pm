@@ -145,6 +145,7 @@ our @LIST = (
 	_default('the kit: a dropped table', 'done', 'error 2BP01', $DROP),
 	_default('the kit: an adopted row with an invalid subject', 'done', 'error 22023', $METADATA),
 	_default('the kit: a uuid key of EF Core', 'done', 'error 55000', $EF_CORE),
+	_default('the kit: a row of a restore', 'done', 'error 55000', 'The kit refuses the events of a restore'),
 	_default('the kit: a renamed key', 'done', 'error 55000', $KIT_DRIFT),
 	_default('the kit: a warning on drift', 'done', 'error 0A000', q{It refuses `on_drift => 'warning'`}),
 	_default('the kit: an id that can be null', 'done', 'error 0A000', 'allows several rows with NULL'),

@@ -88,6 +88,9 @@ my @with_kit = (
 	'the kit: a dropped table' => "$captured; DROP TABLE t",
 	'the kit: an adopted row with an invalid subject' => $bad_subject,
 	'the kit: a uuid key of EF Core' => $ef_core_with_uuid,
+	'the kit: a row of a restore' => q{
+		CREATE TABLE t (id int NOT NULL UNIQUE); SELECT FROM outbox.capture('t', aggregate_id => '{id}');
+		SET check_function_bodies = off; SET row_security = off; INSERT INTO t VALUES (1)},
 	'the kit: a renamed key' => "$captured; ALTER TABLE t RENAME id TO n; INSERT INTO t DEFAULT VALUES",
 	'the kit: a warning on drift' => q{
 		CREATE TABLE t (id int PRIMARY KEY); SELECT FROM outbox.capture('t', on_drift => 'warning')},
