@@ -31,7 +31,7 @@ BEGIN
         END IF;
 
         -- Each dump begins with those two settings, and --clean drops the primary key first. After a refusal it would
-        -- go on, add its rows to the old ones, and publish them. While that key exists, it cannot double a row.
+        -- go on, add its rows to the old ones, and publish them. A key that the dump has too keeps them out.
         IF is_restore AND NOT EXISTS (SELECT FROM pg_trigger t JOIN pg_index i ON i.indrelid = t.tgrelid
                                       WHERE t.oid = dropped.objid AND i.indisprimary) THEN
             replaced := replaced || dropped.table_name;
