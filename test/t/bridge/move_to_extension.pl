@@ -101,7 +101,8 @@ sql_in('postgres', 'CREATE DATABASE earlier TEMPLATE shop');
 my $too_early = $move =~ s/^(?=.*source_move_events)/SELECT outbox.enqueue('mail', '1', 'newer', '{}');\n/mr;
 
 like(($node->psql('earlier', $too_early))[2], qr/ERROR: .*after newer/, 'no event moves behind a newer one');
-$node->safe_psql('earlier', $without_events);
+# Armed, this copy would publish the same events, with its own name as their source.
+$node->safe_psql('earlier', $without_events =~ s/^(?=COMMIT)/SELECT outbox.disarm('a copy');\n/mr);
 is(sql_in('earlier', 'SELECT count(*), (SELECT count(*) FROM outbox.pauses) FROM outbox.events'), '9|2',
 	'without the step for the events, the move still takes them along');
 sql_in('postgres', 'DROP DATABASE earlier WITH (FORCE)');

@@ -12,7 +12,8 @@ use Test::More;
 
 my $TRACE = '00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01';
 my @printed = grep { $_->{language} ne 'json' } blocks('docs/library-authors.md');
-my ($START, $RECEIVE, $BEGIN, $COMMIT, $FAIL, $TERMINATE, $RUNNING) = map { $_->{text} =~ s/;\s*\z//r } @printed;
+my ($START, $RECEIVE, $BEGIN, $COMMIT, $FAIL, $TERMINATE, $RUNNING, $END_READ_ONLY) =
+  map { $_->{text} =~ s/;\s*\z//r } @printed;
 my $node = queue_server(extra => 'outbox.workers = 0');
 my ($login, $slot, $control);
 
@@ -118,6 +119,17 @@ sub check_timeout
 	is(effects(), 'b/1', "$login: and only that has an effect");
 	is(result_of($control, [ $RUNNING, [ 5, -2**40 ] ]), '', "$login: ended attempts are not listed");
 	$hanging->{run}->kill_kill;
+	return;
+}
+
+sub check_read_only
+{
+	my @as_login = (extra_params => [ '-U', $login ]);
+	my $ending = "\\set VERBOSITY sqlstate\n$END_READ_ONLY";
+
+	is(($node->psql('postgres', $ending, @as_login))[2], '', "$login keeps a session that can write");
+	like(($node->psql('postgres', "SET default_transaction_read_only = on;\n$ending", @as_login))[2],
+		qr/FATAL: +57P01/, '... and ends a read-only one');
 	return;
 }
 
@@ -294,7 +306,7 @@ sub check_enqueued_events
 	return;
 }
 
-is(scalar @printed, 7, 'the page has no statements but these');
+is(scalar @printed, 8, 'the page has no statements but these');
 prepare_queue($node);
 sql(q{ALTER ROLE app LOGIN; CREATE ROLE service LOGIN NOINHERIT IN ROLE app; ALTER ROLE service SET role = app;
 	CREATE ROLE other; SELECT outbox.grant_consumer('other')});
@@ -304,6 +316,7 @@ foreach my $role (qw(app service))
 	($slot, $control) = map { OutboxNpgsql->new($node, $role) } 1 .. 2;
 	check_commit();
 	check_timeout();
+	check_read_only();
 }
 check_seal();
 check_begin();
