@@ -15,20 +15,15 @@ CREATE OR REPLACE FUNCTION outbox.source_check_numbers() RETURNS void LANGUAGE p
 DECLARE
     highest bigint;
     drawn bigint;
-    keyless text;
 BEGIN
-    -- Each dump begins with these settings. pg_restore --clean drops a table's key, is refused the table, and goes on.
-    IF NOT current_setting('check_function_bodies')::boolean AND NOT current_setting('row_security')::boolean THEN
-        SELECT string_agg(DISTINCT t.tgrelid::regclass::text, ', ') INTO keyless FROM pg_trigger t
-        JOIN pg_locks written ON written.relation = t.tgrelid AND written.pid = pg_backend_pid()
-        WHERE t.tgname ~ '^outbox_(capture_[0-9]+_row|adopted)$' AND written.mode = 'RowExclusiveLock'
-          AND NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = t.tgrelid AND i.indisprimary);
-        IF keyless IS NOT NULL THEN
-            RAISE object_not_in_prerequisite_state USING MESSAGE = 'a restore cannot publish its rows as events',
-                DETAIL = format('They may be old ones, because table %s has no primary key now.', keyless),
-                HINT = 'Call outbox.uncapture() or outbox.unadopt(), and repeat the restore. To get events for new '
-                       'rows, capture or adopt the table again afterwards.';
-        END IF;
+    -- Each dump begins with these settings. A migration that began with a dump has them too, and its events pass.
+    IF NOT current_setting('check_function_bodies')::boolean AND NOT current_setting('row_security')::boolean
+        AND (starts_with(current_query(), 'COPY ') OR current_setting('application_name') IN ('pg_restore', 'psql'))
+    THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'a restore cannot publish its rows as events',
+            DETAIL = 'The session has the settings of a dump, whose rows have had their events.',
+            HINT = 'Call outbox.uncapture() or outbox.unadopt(), or disable your own trigger, and repeat the restore. '
+                   'Undo that afterwards. If the rows are new, run SET row_security = on; before them.';
     END IF;
     -- Serializable writers that read the newest event would make each other fail. They check only an unused sequence.
     IF current_setting('transaction_isolation') <> 'serializable'

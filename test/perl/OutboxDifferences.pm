@@ -109,6 +109,7 @@ my $DROP = 'A captured or adopted table cannot be dropped';
 my $PERCENT = 'cannot have `%` in their name';
 my $BLOCK = 'A dead letter blocks its aggregate';
 my $PROJECTION = 'A captured write fails, and no longer warns';
+my $RESTORED_ROWS = 'A restore makes no events';
 my $METADATA = 'Invalid metadata fails an adopted';
 my $EF_CORE = '`adopt()` refuses `ef-core`';
 my $PRESETS = '`adopt()` needs a `condition` with the presets';
@@ -135,6 +136,7 @@ our @LIST = (
 	_default('a projection without room for its locks', 'done', 'error 53200', $PROJECTION),
 	_default('new aggregate ids without an index', 'done', 'error 54000', $PROJECTION),
 	_default('a dropped adopted table', 'done', 'error 2BP01', $DROP),
+	_default('a row of a restore', 'done', 'error 55000', $RESTORED_ROWS),
 	_default('an adopted row with an invalid subject', 'done', 'error 22023', $METADATA),
 	_default('a uuid key of EF Core', 'done', 'error 55000', $EF_CORE),
 	_default('all of Wolverine', 'done', 'error 22023', $PRESETS),
@@ -145,7 +147,7 @@ our @LIST = (
 	_default('the kit: a dropped table', 'done', 'error 2BP01', $DROP),
 	_default('the kit: an adopted row with an invalid subject', 'done', 'error 22023', $METADATA),
 	_default('the kit: a uuid key of EF Core', 'done', 'error 55000', $EF_CORE),
-	_default('the kit: a row of a restore', 'done', 'error 55000', 'The kit refuses the events of a restore'),
+	_default('the kit: a row of a restore', 'done', 'error 55000', $RESTORED_ROWS),
 	_default('the kit: a renamed key', 'done', 'error 55000', $KIT_DRIFT),
 	_default('the kit: a warning on drift', 'done', 'error 0A000', q{It refuses `on_drift => 'warning'`}),
 	_default('the kit: an id that can be null', 'done', 'error 0A000', 'allows several rows with NULL'),

@@ -129,6 +129,48 @@ sub check_older_dump
 	return;
 }
 
+# Each of these restores comes to load its old rows while the table has its triggers.
+sub check_old_rows
+{
+	my ($ending, $call) = @_;
+	my $dump = PostgreSQL::Test::Utils::tempdir() . '/dump';
+	my @pg_restore = ('pg_restore', '-d', $node->connstr($db), $dump);
+	my @psql = ('psql', '-X', '-d', $node->connstr($db), '-f', $dump);
+	my $state = q{SELECT count(*), (SELECT count(*) FROM outbox.events) FROM app."T"};
+
+	foreach my $case (
+		[ 'one table with --clean', ['-Fc'], [ @pg_restore, qw(--clean --table T) ] ],
+		[ 'the same with --inserts', [qw(-Fc --inserts)], [ @pg_restore, qw(--clean --table T) ] ],
+		[ 'only data', ['--data-only'], \@psql ],
+		[ 'the same with --inserts', [qw(--data-only --inserts)], \@psql ])
+	{
+		my ($name, $options, $restore) = @$case;
+
+		# A pooler can also hide the client's name.
+		local $ENV{PGAPPNAME} = 'other';
+		delete $ENV{PGAPPNAME} if $name =~ /inserts/;
+		fresh($CREATE, 'INSERT INTO app."T" VALUES (0, 1)', $call);
+		system_or_bail('pg_dump', @$options, '--table', 'app."T"', '-f', $dump, '-d', $node->connstr($db));
+		migrate('DELETE FROM app."T"');
+		my ($events) = $node->safe_psql($db, $state) =~ /(\d+)$/;
+
+		like((run_command($restore))[1], qr/ERROR: +a restore cannot publish.*HINT:.* outbox\.$ending\(\)/s,
+			"$db, $ending: a restore of $name is refused its old rows");
+		is($node->safe_psql($db, $state), "0|$events", '... which make no events');
+		is(migrate(qq{SELECT outbox.$ending('app."T"')}) . (run_command($restore))[1], '', '... the remedy passes');
+		is($node->safe_psql($db, $state), "1|$events", '... and brings the rows without events');
+	}
+
+	fresh($CREATE, $call);
+	my $load = qq{\\set VERBOSITY verbose\n$DUMP_SETTINGS; %s;\nCOPY app."T" FROM stdin;\n0\t1\n\\.\n};
+	my ($events) = $node->safe_psql($db, $state) =~ /(\d+)$/;
+	my ($remedy) = ($node->psql($db, sprintf($load, 'SELECT')))[2] =~ /ERROR: +55000:.*HINT:.* run (SET .*?);/s;
+
+	$node->psql($db, sprintf($load, $remedy // 'no hint'));
+	is($node->safe_psql($db, $state), '1|' . ($events + 1), "$db, $ending: the hint also says how to get their events");
+	return;
+}
+
 sub check_restores
 {
 	my ($ending, $call) = @_;
@@ -145,13 +187,20 @@ sub check_restores
 		like(migrate($DROP), $REFUSED, '... and the table is protected again');
 	}
 	check_older_dump($ending, $call, $dump);
+	check_old_rows($ending, $call);
 	return if $ending ne 'uncapture';
 
 	fresh($CREATE, $call);
 	like(migrate("$DUMP_SETTINGS; $DROP"), $REFUSED, "$db: a migration is refused after a baseline that is a dump");
-	migrate('CREATE TABLE app.keyless (LIKE app."T"); ' . $CALLS{unadopt} =~ s/"T"/keyless/r);
-	is(migrate(qq{$DUMP_SETTINGS; INSERT INTO app."T" VALUES (0, 1)}), '', '... but its rows pass, beside any table');
-	migrate(q{SELECT outbox.unadopt('app.keyless')});
+	foreach my $key ('UNIQUE', '')
+	{
+		fresh(qq{CREATE TABLE app."T" (id int NOT NULL $key, total int)}, $CALLS{unadopt});
+		like(migrate("$DUMP_SETTINGS; $DROP"), $REFUSED, "... also for a table with the key '$key'");
+		is(migrate(qq{$DUMP_SETTINGS; INSERT INTO app."T" VALUES (0, 1)}), '', '... but its rows pass');
+	}
+	fresh($CREATE, $CALLS{unadopt}, 'CREATE TABLE app.other (id int PRIMARY KEY); ALTER TABLE app."T" ADD n int UNIQUE');
+	like(migrate(qq{$DUMP_SETTINGS; ALTER TABLE app.other DROP id; ALTER TABLE app."T" DROP n; $DROP}),
+		$REFUSED, '... and after it has dropped other keys');
 
 	# The extension's triggers then have other names than those which the dump drops.
 	fresh($CREATE, $call);

@@ -21,6 +21,9 @@ my $envelopes = q{
 my $reused_id = q{
 	SELECT count(outbox.enqueue('a', i, 'e', '{}', event_id => md5('id')::uuid, on_conflict => 'return'))
 	FROM generate_series(1, 3) i};
+my $restored_row = qq{
+	$captured; SET application_name = pg_restore; SET check_function_bodies = off; SET row_security = off;
+	INSERT INTO t VALUES (1)};
 my $bad_subject = q{
 	CREATE TABLE t (id uuid, aggregatetype text, aggregateid text, type text, payload jsonb);
 	SELECT FROM outbox.adopt('t', 'debezium', subject => 'type'); INSERT INTO t VALUES (NULL, 'a', '1', 'no subject')};
@@ -73,6 +76,7 @@ my @with_extension = (
 		$captured; SELECT FROM outbox.capture('t', name => 'second', insert_event => 'second');
 		SELECT FROM outbox.capture('t', insert_event => 'again'); INSERT INTO t DEFAULT VALUES;
 		SELECT event_type FROM outbox.events ORDER BY position},
+	'a row of a restore' => $restored_row,
 	'an adopted row with an invalid subject' => $bad_subject,
 	'a uuid key of EF Core' => $ef_core_with_uuid,
 	'all of Wolverine' => "$envelopes; SELECT FROM outbox.adopt('wolverine', 'wolverine')",
@@ -88,9 +92,7 @@ my @with_kit = (
 	'the kit: a dropped table' => "$captured; DROP TABLE t",
 	'the kit: an adopted row with an invalid subject' => $bad_subject,
 	'the kit: a uuid key of EF Core' => $ef_core_with_uuid,
-	'the kit: a row of a restore' => q{
-		CREATE TABLE t (id int NOT NULL UNIQUE); SELECT FROM outbox.capture('t', aggregate_id => '{id}');
-		SET check_function_bodies = off; SET row_security = off; INSERT INTO t VALUES (1)},
+	'the kit: a row of a restore' => $restored_row,
 	'the kit: a renamed key' => "$captured; ALTER TABLE t RENAME id TO n; INSERT INTO t DEFAULT VALUES",
 	'the kit: a warning on drift' => q{
 		CREATE TABLE t (id int PRIMARY KEY); SELECT FROM outbox.capture('t', on_drift => 'warning')},
