@@ -178,6 +178,9 @@ our @LIST = (
 		'A ClickHouse table of sidecars needs the column `takeovers`'),
 	_takeover(q{an archive, from another sidecar's turn on}, '3 done', 'exit 2: other sidecars may have published',
 		q{refused if it reaches into another sidecar's turn}),
+	_takeover('a new sidecar on a restored source', 'alarms: 0', 'alarms: 1',
+		'A sidecar with an empty or outdated directory reports `source_rewound`'),
+	_takeover('a spare on a restored source', 'alarms: 0', 'alarms: 1', 'So does a spare that takes over'),
 	_takeover('an end after the archive', '3 done', 'exit 2: the archive ends before the', $LATE_END),
 
 	{ changelog => $DRIFT, part => 'captures', topic => qr/^captures$/, apply => \&_fails_on_drift },

@@ -17,7 +17,7 @@ use Test::More;
 
 plan skip_all => 'no clickhouse-server' unless defined OutboxClickhouse::find();
 
-my @sides = start_sides();
+my @sides = start_sides(extra => 'max_worker_processes = 16');
 
 sub start_sidecar
 {
@@ -157,6 +157,41 @@ compare(
 	'an archive, from its own turn on' => sub { command_on_archive('--from-position', $_[0]{first})->(@_) },
 	'an end after the archive' =>
 	  sub { command_on_archive('--from-position', $_[0]{first}, '--to', '2200-01-01')->(@_) });
+
+# ------------------------------------- others that take over a restored source
+
+# Only the spare has seen the source before its restore.
+sub alarm_after_restore
+{
+	my ($side, $db) = @_;
+	my $node = $side->{node};
+	my $dump = $node->basedir . '/later.dump';
+	my $restored = "restored_for_$db";
+
+	remove_sidecar($side);
+	start_sidecar($side);
+	sql_on($side, "CREATE DATABASE $_") foreach $db, "$restored OWNER owner";
+	$node->safe_psql($db, 'CREATE EXTENSION outbox');
+	if ($db eq 'spare')
+	{
+		bridge_to($node, $db, $node);
+		wait_bridge($node, $db, q{state = 'waiting'}) or die 'no spare';
+	}
+	system_or_bail('pg_dump', '-Fc', '--no-sync', '-f', $dump, '-d', source_conninfo($node, 'owner'));
+	system_or_bail('pg_restore', '--exit-on-error', '-d', source_conninfo($node, 'owner', $restored), $dump);
+	source_sql($node, 'owner', q{SELECT outbox.source_confirm('OUTBOX');
+		UPDATE outbox.source_receipt SET at = at - interval '1 min'}, $restored);
+	$node->safe_psql($db, sprintf(q{SELECT outbox.bridge('%s')}, source_conninfo($node, 'sidecar', $restored)));
+	wait_bridge($node, $db, q{state = 'active'}) or die 'no takeover';
+	my $answer = $node->safe_psql($db, q{SELECT count(*) FROM outbox.health() WHERE reason = 'source_rewound'});
+
+	sql_on($side, "DROP DATABASE $db WITH (FORCE)");
+	return "alarms: $answer";
+}
+
+compare(
+	'a new sidecar on a restored source' => sub { alarm_after_restore($_[0], 'newcomer') },
+	'a spare on a restored source' => sub { alarm_after_restore($_[0], 'spare') });
 
 end_sides();
 done_testing();
