@@ -16,15 +16,6 @@ DECLARE
     highest bigint;
     drawn bigint;
 BEGIN
-    -- Each dump begins with these settings. A migration that began with a dump has them too, and its events pass.
-    IF NOT current_setting('check_function_bodies')::boolean AND NOT current_setting('row_security')::boolean
-        AND (starts_with(current_query(), 'COPY ') OR current_setting('application_name') IN ('pg_restore', 'psql'))
-    THEN
-        RAISE object_not_in_prerequisite_state USING MESSAGE = 'a restore cannot publish its rows as events',
-            DETAIL = 'The session has the settings of a dump, whose rows have had their events.',
-            HINT = 'Call outbox.uncapture() or outbox.unadopt(), or disable your own trigger, and repeat the restore. '
-                   'Undo that afterwards. If the rows are new, run SET row_security = on; before them.';
-    END IF;
     -- Serializable writers that read the newest event would make each other fail. They check only an unused sequence.
     IF current_setting('transaction_isolation') <> 'serializable'
         OR NOT (SELECT s.is_called FROM outbox.source_number s) THEN
@@ -48,8 +39,7 @@ BEGIN
     PERFORM set_config('outbox_source.numbers_checked', 'on', false);
 END $$;
 COMMENT ON FUNCTION outbox.source_check_numbers IS
-'part of outbox.enqueue(): fails if the sequence would give a number that was used before, or if a restore would
-repeat old rows';
+'part of outbox.enqueue(): fails if the sequence would give a number that was used before';
 
 -- Earlier kits went on with such a sequence, and an update must not stop their writers.
 DO $$

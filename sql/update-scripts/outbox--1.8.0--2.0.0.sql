@@ -2646,19 +2646,17 @@ DECLARE
     ended    outbox.rules;
     replaced text[] := '{}';
     is_restore boolean := NOT current_setting('check_function_bodies')::boolean
-                          AND NOT current_setting('row_security')::boolean;
-    unkeyed  oid[] := coalesce(nullif(current_setting('outbox_restore.unkeyed', true), ''), '{}');
+                          AND NOT current_setting('row_security')::boolean
+                          AND current_setting('application_name') IN ('pg_restore', 'psql');
 BEGIN
     -- pg_restore --clean and outbox.uncapture() send DROP TRIGGER. The other commands tear a database down.
     IF TG_TAG IN ('DROP TRIGGER', 'DROP SCHEMA', 'DROP OWNED', 'DROP EXTENSION')
        OR TG_TAG = 'DROP TABLE' AND current_setting('outbox.allow_reset', true) = 'on' THEN
         RETURN;
     END IF;
-    -- Each dump begins with those two settings. With --clean, it drops the tables' keys before the tables.
+    -- Each dump begins with those two settings. With --clean it drops keys and indexes first, but not for pg_restore -t.
     IF is_restore AND TG_TAG IN ('ALTER TABLE', 'DROP INDEX') THEN
-        PERFORM set_config('outbox_restore.unkeyed', (unkeyed || array_agg(i.indrelid))::text, false)
-        FROM pg_event_trigger_dropped_objects() d JOIN pg_index i ON i.indexrelid = d.objid
-        WHERE d.object_type = 'index' AND i.indisunique;
+        PERFORM set_config('outbox_restore.cleans', 'on', false);
     END IF;
     triggers := ARRAY(SELECT d.objid FROM pg_event_trigger_dropped_objects() d WHERE d.object_type = 'trigger');
     FOR dropped IN
@@ -2673,9 +2671,9 @@ BEGIN
         END IF;
 
         -- Such a dump is older than the trigger, or it would have dropped that too.
-        IF is_restore AND TG_TAG = 'DROP TABLE' AND EXISTS (
-            SELECT FROM pg_trigger t WHERE t.oid = dropped.objid AND t.tgrelid = ANY (unkeyed)
-              AND NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = t.tgrelid AND i.indisprimary))
+        IF is_restore AND TG_TAG = 'DROP TABLE' AND current_setting('outbox_restore.cleans', true) = 'on'
+           AND NOT EXISTS (SELECT FROM pg_trigger t JOIN pg_index i ON i.indrelid = t.tgrelid
+                           WHERE t.oid = dropped.objid AND i.indisprimary)
         THEN
             replaced := replaced || dropped.table_name;
             CONTINUE;

@@ -26,11 +26,15 @@ my $REFUSED = qr/ERROR: +2BP01:/;
 my $node = new_cluster('main', extra => "outbox.workers = 0\nclient_min_messages = error");
 my ($db, $row);
 
+# A restore's tools have their own names, and a migration has another.
+delete $ENV{PGAPPNAME};
+
 # Runs SQL in one transaction, and returns its error.
 sub migrate
 {
 	my ($sql, $role) = @_;
 
+	local $ENV{PGAPPNAME} = 'migration';
 	return ($node->psql($db, "\\set VERBOSITY verbose\nBEGIN; $sql; COMMIT",
 		extra_params => [ '-U', $role // 'app' ]))[2];
 }
@@ -161,13 +165,36 @@ sub check_old_rows
 		is($node->safe_psql($db, $state), "1|$events", '... and brings the rows without events');
 	}
 
-	fresh($CREATE, $call);
-	my $load = qq{\\set VERBOSITY verbose\n$DUMP_SETTINGS; %s;\nCOPY app."T" FROM stdin;\n0\t1\n\\.\n};
+	fresh($CREATE, 'INSERT INTO app."T" VALUES (0, 1)', $call);
+	system_or_bail('pg_dump', qw(-Fc --data-only --table), 'app."T"', '-f', $dump, '-d', $node->connstr($db));
+	system_or_bail('pg_restore', '-f', "$dump.sql", $dump);
+	my $error = (run_command([ @psql[ 0 .. 3 ], '-c', 'DELETE FROM app."T"', '-c', 'INSERT INTO app."T" VALUES (-1, 1)',
+		'-f', "$dump.sql" ]))[1];
+	my ($option) = $error =~ /^HINT:.* pg_restore (--[\w-]+)/m;
 	my ($events) = $node->safe_psql($db, $state) =~ /(\d+)$/;
-	my ($remedy) = ($node->psql($db, sprintf($load, 'SELECT')))[2] =~ /ERROR: +55000:.*HINT:.* run (SET .*?);/s;
 
-	$node->psql($db, sprintf($load, $remedy // 'no hint'));
-	is($node->safe_psql($db, $state), '1|' . ($events + 1), "$db, $ending: the hint also says how to get their events");
+	like($error, qr/a restore cannot publish/, "$db, $ending: the rows are also refused after the session's own events");
+	run_command([ @pg_restore, $option // '--no-hint' ]);
+	is($node->safe_psql($db, $state), '2|' . ($events + 1), '... and the hint says how to get their events');
+
+	system_or_bail('pg_dump', qw(--data-only --enable-row-security --table), 'app."T"', '-f', $dump, $node->connstr($db));
+	fresh($CREATE, $call);
+	run_command(\@psql);
+	is($node->safe_psql($db, $state), '2|' . ($events + 3), '... and the manual, how a script gets them');
+	return;
+}
+
+# The extension's restore replaces a table that was adopted after the dump, also if it has no key.
+sub check_keyless_table
+{
+	my $dump = PostgreSQL::Test::Utils::tempdir() . '/dump';
+	my @restore = (qw(pg_restore --clean --if-exists -d), $node->connstr($db), $dump);
+
+	fresh('CREATE TABLE app."T" (id int, total int); CREATE TABLE app.other (id int PRIMARY KEY)');
+	system_or_bail('pg_dump', '-Fc', '-f', $dump, '-d', $node->connstr($db));
+	migrate($CALLS{unadopt});
+	like((run_command([ @restore, qw(--table T) ]))[1], qr/is adopted/, 'a table without a key is not replaced alone');
+	unlike((run_command(\@restore))[1], qr/error/i, '... but by a whole dump');
 	return;
 }
 
@@ -198,9 +225,9 @@ sub check_restores
 		like(migrate("$DUMP_SETTINGS; $DROP"), $REFUSED, "... also for a table with the key '$key'");
 		is(migrate(qq{$DUMP_SETTINGS; INSERT INTO app."T" VALUES (0, 1)}), '', '... but its rows pass');
 	}
-	fresh($CREATE, $CALLS{unadopt}, 'CREATE TABLE app.other (id int PRIMARY KEY); ALTER TABLE app."T" ADD n int UNIQUE');
-	like(migrate(qq{$DUMP_SETTINGS; ALTER TABLE app.other DROP id; ALTER TABLE app."T" DROP n; $DROP}),
-		$REFUSED, '... and after it has dropped other keys');
+	fresh($CREATE, $CALLS{unadopt});
+	like(migrate(qq{$DUMP_SETTINGS; ALTER TABLE app."T" DROP CONSTRAINT "T_pkey"; $DROP}),
+		$REFUSED, '... and after it has dropped the key');
 
 	# The extension's triggers then have other names than those which the dump drops.
 	fresh($CREATE, $call);
@@ -306,6 +333,7 @@ check_kit();
 check_new_owner();
 
 $db = 'postgres';
+check_keyless_table();
 check_cascades();
 check_old_snapshot();
 fresh($CREATE, values %CALLS);
