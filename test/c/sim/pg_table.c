@@ -92,6 +92,10 @@ CacheRegisterRelcacheCallback(RelcacheCallbackFunction func, Datum arg)
 
 uint64		SharedInvalidMessageCounter = 0;
 bool		XactReadOnly = false;
+bool		check_function_bodies = true;
+bool		row_security = true;
+char	   *application_name = "";
+const char *debug_query_string = NULL;
 
 bool
 RecoveryInProgress(void)
