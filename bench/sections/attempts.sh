@@ -22,6 +22,7 @@ report_attempts() {
 	printf "## attempts: the server's instructions for a message whose handler inserts a row\n\n"
 	table_head '' extension '/ floor' kit '/ floor'
 	attempts_row 'the floor: only the inbox' floor
+	attempts_row 'a bare queue: only a lease, its owner, its order and the seal' bare
 	attempts_row 'a busy queue; the target is twice the floor' busy
 	attempts_row '... without the seal' unsealed
 	attempts_row '... if each message has a successor' successor
