@@ -35,6 +35,9 @@ BEGIN
         lag_limit    interval        -- by the sidecar's outbox.lag_warning
     ) WITH (fillfactor = 10, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_scale_factor = 0);
 END $$;
+-- These wait for no handler. queue/tables.sql has their reason.
+ALTER INDEX outbox.queued_message_event SET (fillfactor = 45);
+ALTER INDEX outbox.queued_message_age SET (fillfactor = 45);
 COMMENT ON TABLE outbox.source_queues IS 'one row: the subscriptions that a sidecar is to fill queues from';
 COMMENT ON TABLE outbox.source_filler IS 'what the sidecar''s worker of each subscription has last reported';
 

@@ -2818,6 +2818,8 @@ COMMENT ON COLUMN outbox.queued_message.subscription IS 'the id of the subscript
 COMMENT ON COLUMN outbox.queued_message.attempts IS 'the attempts that have begun';
 COMMENT ON COLUMN outbox.queued_message.last_error IS 'the text of the last failure';
 COMMENT ON COLUMN outbox.queued_message.message IS 'the message as the stream has delivered it';
+ALTER INDEX outbox.queued_message_event SET (fillfactor = 45);
+ALTER INDEX outbox.queued_message_age SET (fillfactor = 45);
 CALL outbox.copy_comments('outbox.queued_message', 'outbox.queued_parked');
 COMMENT ON COLUMN outbox.queued_parked.parked_at IS 'when the message was parked';
 CALL outbox.copy_comments('outbox.queued_message', 'outbox.queued_failing');
@@ -3392,6 +3394,75 @@ END $$;
 CREATE OR REPLACE FUNCTION outbox.due_reads() RETURNS bigint LANGUAGE sql VOLATILE
 RETURN pg_catalog.pg_stat_get_xact_blocks_fetched('outbox.queued_message_due'::text::regclass)
      + pg_catalog.pg_stat_get_xact_tuples_returned('outbox.queued_message_due'::text::regclass);
+CREATE FUNCTION outbox.end_lapsed_lease(q outbox.queue, order_key bigint, id bigint) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    lapsed record;
+BEGIN
+    SELECT m.subscription, m.attempts, m.last_error INTO lapsed FROM outbox.queued_message m
+    WHERE m.order_key = order_key AND m.id = id;
+    -- A first attempt parks nothing here, because another message of its batch may have ended the process.
+    IF lapsed.attempts >= greatest(q.max_attempts, 2) THEN
+        PERFORM outbox.fail_queued(order_key, id, outbox.lapsed_error(), NULL);
+        RETURN false;
+    ELSIF lapsed.last_error IS DISTINCT FROM outbox.overdue_error() THEN
+        UPDATE outbox.queued_message m
+        SET due_at = clock_timestamp() + interval '1 s', last_error = outbox.overdue_error()
+        WHERE m.order_key = order_key AND m.id = id;
+        RETURN false;
+    END IF;
+    PERFORM outbox.count_for_queue(lapsed.subscription, 'failed');
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION outbox.end_lapsed_lease IS
+'part of outbox.receive(): whether a message whose lease has lapsed gets its next attempt now; if not, it is put off or
+parked';
+CREATE OR REPLACE FUNCTION outbox.lease_queued(
+    q outbox.queue, batch_size integer, lease interval, INOUT place timestamptz, OUT messages outbox.message[])
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    began timestamptz := clock_timestamp();
+    due_messages CURSOR (since timestamptz) FOR
+        SELECT m.ctid, m.order_key, m.id, m.stored_at, m.due_at, m.attempts, m.behind, m.leased, m.message
+        FROM outbox.queued_message m
+        WHERE m.queue = q.id AND m.due_at BETWEEN since AND began
+          AND CASE WHEN m.behind THEN NOT outbox.queued_is_too_new(m.order_key, m.id, m.stored_at)
+                   WHEN m.last_error IN (outbox.lapsed_error(), outbox.overdue_error())
+                        AND m.attempts IN (2, q.max_attempts - 1)
+                   THEN m.attempts + 1 <> ALL ((SELECT outbox.taken_turns(q))::integer[])
+                   ELSE true END
+        ORDER BY m.due_at FOR UPDATE SKIP LOCKED;
+    next_place timestamptz := began - interval '100 ms';
+    given outbox.message;
+    given_rows tid[];
+    given_bytes integer := 0;
+BEGIN
+    FOR due IN due_messages(place) LOOP
+        next_place := least(next_place, due.due_at);
+        IF due.behind OR due.attempts > 0 THEN
+            CONTINUE WHEN due.behind AND NOT outbox.queued_is_first(due.order_key, due.id, due.stored_at);
+            EXIT WHEN due.attempts > 0 AND given_rows IS NOT NULL;
+            CONTINUE WHEN due.leased AND NOT outbox.end_lapsed_lease(q, due.order_key, due.id);
+        END IF;
+        given := due.message;
+        given.attempt := due.attempts + 1;
+        messages := messages || given;
+        given_rows := given_rows || due.ctid;
+        given_bytes := given_bytes + pg_column_size(given);
+        EXIT WHEN due.attempts > 0 OR cardinality(given_rows) = batch_size OR given_bytes >= outbox.most_batch_bytes();
+    END LOOP;
+    place := next_place;
+    IF given_rows IS NOT NULL THEN
+        UPDATE outbox.queued_message m
+        SET attempts = m.attempts + 1, leased = true, behind = false,
+            due_at = clock_timestamp() + lease + outbox.back_off(m.attempts + 1),
+            failed_at = CASE WHEN m.leased THEN began ELSE m.failed_at END,
+            last_error = CASE WHEN m.last_error = outbox.overdue_error() THEN outbox.lapsed_error()
+                              ELSE m.last_error END
+        WHERE m.ctid = ANY (given_rows);
+    END IF;
+END $$;
 CREATE OR REPLACE FUNCTION outbox.receive_for(caller oid, queue text, batch_size integer, lease interval)
 RETURNS SETOF outbox.message LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
 SET plan_cache_mode = force_generic_plan SET jit = off
@@ -3467,6 +3538,28 @@ BEGIN
         RETURN NEXT m;
     END LOOP;
 END $$;
+CREATE FUNCTION outbox.enter_queue(caller oid, role name, queue integer) RETURNS boolean LANGUAGE sql VOLATILE
+RETURN CASE WHEN outbox.may_handle(caller, role)
+                 AND pg_catalog.current_setting('outbox_receive.called', true) IS DISTINCT FROM 'on'
+            THEN pg_catalog.pg_advisory_xact_lock_shared(outbox.queue_lock_key(queue)) IS NOT NULL END;
+COMMENT ON FUNCTION outbox.enter_queue IS
+'part of outbox.take(): gets the lock that a queue''s handlers share; null if the caller may take no message now';
+CREATE FUNCTION outbox.refuse_take(caller oid, queue text, event_id uuid) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM outbox.own_queue(caller, queue);
+    IF event_id IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'event_id must not be null';
+    ELSIF current_setting('outbox_receive.called', true) = 'on' THEN
+        RAISE invalid_transaction_state
+            USING MESSAGE = 'outbox.take() cannot run in the transaction of outbox.receive()',
+            DETAIL = 'A rollback would undo the count of attempts.', HINT = 'Commit after outbox.receive().';
+    END IF;
+    RAISE SQLSTATE 'OBQ01' USING MESSAGE = format('event %s cannot be taken from queue "%s"', event_id, queue),
+        DETAIL = 'It is already handled, parked or removed, or it was not received.',
+        HINT = 'Roll back, and go on with the next message.';
+END $$;
+COMMENT ON FUNCTION outbox.refuse_take IS 'part of outbox.take(): fails with the reason why a message was not found';
 CREATE OR REPLACE FUNCTION outbox.take_for(caller oid, queue text, event_id uuid) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
 SET plan_cache_mode = force_generic_plan SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off AS $$
@@ -3478,34 +3571,19 @@ BEGIN
     -- The subquery runs first, so the queue is locked before the message.
     DELETE FROM outbox.queued_message m
     WHERE m.event_id = event_id AND m.leased AND NOT m.behind AND m.queue = (
-        SELECT q.id FROM outbox.queue q
-        WHERE q.name = queue COLLATE "C"
-          AND CASE WHEN outbox.may_handle(caller, q.role)
-                        AND current_setting('outbox_receive.called', true) IS DISTINCT FROM 'on'
-                   THEN pg_advisory_xact_lock_shared(outbox.queue_lock_key(q.id)) IS NOT NULL END)
-    RETURNING m.order_key, m.id, CASE WHEN m.attempts = 1 THEN m.due_at END AS lease_end,
-              outbox.count_for_queue(m.subscription, 'applied')
+        SELECT q.id FROM outbox.queue q WHERE q.name = queue COLLATE "C" AND outbox.enter_queue(caller, q.role, q.id))
+    RETURNING m.order_key, m.id, m.attempts, m.due_at, outbox.count_for_queue(m.subscription, 'applied')
     INTO taken;
     IF NOT FOUND THEN
-        PERFORM outbox.own_queue(caller, queue);
-        IF event_id IS NULL THEN
-            RAISE null_value_not_allowed USING MESSAGE = 'event_id must not be null';
-        ELSIF current_setting('outbox_receive.called', true) = 'on' THEN
-            RAISE invalid_transaction_state
-                USING MESSAGE = 'outbox.take() cannot run in the transaction of outbox.receive()',
-                DETAIL = 'A rollback would undo the count of attempts.', HINT = 'Commit after outbox.receive().';
-        END IF;
-        RAISE SQLSTATE 'OBQ01' USING MESSAGE = format('event %s cannot be taken from queue "%s"', event_id, queue),
-            DETAIL = 'It is already handled, parked or removed, or it was not received.',
-            HINT = 'Roll back, and go on with the next message.';
+        PERFORM outbox.refuse_take(caller, queue, event_id);
     END IF;
     -- This is a statement of its own, because the DELETE may have waited since it took its snapshot.
     SELECT m.id INTO successor FROM outbox.queued_message m WHERE m.order_key = taken.order_key AND m.id > taken.id
     ORDER BY m.id LIMIT 1;
     IF FOUND THEN
         UPDATE outbox.queued_message m
-        SET behind = false, leased = m.leased AND taken.lease_end IS NOT NULL,
-            due_at = greatest(clock_timestamp(), CASE WHEN m.leased THEN taken.lease_end END)
+        SET behind = false, leased = m.leased AND taken.attempts = 1,
+            due_at = greatest(clock_timestamp(), CASE WHEN m.leased AND taken.attempts = 1 THEN taken.due_at END)
         WHERE m.order_key = taken.order_key AND m.id = successor;
     END IF;
 END $$;
@@ -3681,19 +3759,39 @@ BEGIN
         HINT = 'Let the handler return. Whoever has called outbox.begin_attempt() runs CLOSE outbox_seal, and commits.';
 END $$;
 COMMENT ON FUNCTION outbox.refuse_commit IS 'part of outbox.begin_attempt(): the query of its seal, which always fails';
-CREATE FUNCTION outbox.begin_attempt(
-    queue text, event_ids uuid[], attempt_key bigint, traceparent text DEFAULT NULL, seal boolean DEFAULT true)
-RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s' AS $$
+CREATE FUNCTION outbox.begin_attempt_for(
+    caller oid, queue text, event_ids uuid[], attempt_key bigint, traceparent text, seal boolean)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s'
+SET plan_cache_mode = force_generic_plan SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off AS $$
+#variable_conflict use_variable
 DECLARE
+    taken record;
+    successor bigint;
     ignored boolean;
 BEGIN
     IF pg_try_advisory_xact_lock(outbox.attempt_lock_key(attempt_key)) IS NOT TRUE THEN
         RAISE invalid_parameter_value USING MESSAGE = 'attempt_key is null, or another attempt has it',
             HINT = 'Choose 64 random bits for each attempt.';
     ELSIF cardinality(event_ids) = 1 AND event_ids[1] IS NOT NULL THEN
-        ignored := outbox.take(queue, event_ids[1]) IS NULL;
+        DELETE FROM outbox.queued_message m
+        WHERE m.event_id = event_ids[1] AND m.leased AND NOT m.behind AND m.queue = (
+            SELECT q.id FROM outbox.queue q
+            WHERE q.name = queue COLLATE "C" AND outbox.enter_queue(caller, q.role, q.id))
+        RETURNING m.order_key, m.id, m.attempts, m.due_at, outbox.count_for_queue(m.subscription, 'applied')
+        INTO taken;
+        IF NOT FOUND THEN
+            PERFORM outbox.refuse_take(caller, queue, event_ids[1]);
+        END IF;
+        SELECT m.id INTO successor FROM outbox.queued_message m WHERE m.order_key = taken.order_key AND m.id > taken.id
+        ORDER BY m.id LIMIT 1;
+        IF FOUND THEN
+            UPDATE outbox.queued_message m
+            SET behind = false, leased = m.leased AND taken.attempts = 1,
+                due_at = greatest(clock_timestamp(), CASE WHEN m.leased AND taken.attempts = 1 THEN taken.due_at END)
+            WHERE m.order_key = taken.order_key AND m.id = successor;
+        END IF;
     ELSE
-        PERFORM outbox.take_many(queue, event_ids);
+        PERFORM outbox.take_many_for(caller, queue, event_ids);
     END IF;
     IF traceparent IS NOT NULL THEN
         IF traceparent COLLATE "C" ~ '^00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}$'
@@ -3706,6 +3804,10 @@ BEGIN
         EXECUTE 'DECLARE outbox_seal CURSOR WITH HOLD FOR SELECT outbox.refuse_commit()';
     END IF;
 END $$;
+COMMENT ON FUNCTION outbox.begin_attempt_for IS 'what outbox.begin_attempt() does, for a caller whose rights it checks';
+CREATE FUNCTION outbox.begin_attempt(
+    queue text, event_ids uuid[], attempt_key bigint, traceparent text DEFAULT NULL, seal boolean DEFAULT true)
+RETURNS void LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.begin_attempt IS
 'takes received messages, marks the transaction with a key, and seals it against a COMMIT of the handler. Call it first
 in the transaction that does the work. It waits at most a second for a lock';

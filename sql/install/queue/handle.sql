@@ -114,8 +114,34 @@ END $$;
 COMMENT ON FUNCTION outbox.taken_turns IS
 'part of outbox.receive(): the numbers of the attempts for which a message must wait, if its lease has lapsed';
 
--- A message that has failed comes alone, so that one which ends its process takes no others along a second time.
 -- A lease that is found lapsed gets one more second, because its handler may just have rolled back to give it back.
+-- The caller has locked the message.
+CREATE FUNCTION outbox.end_lapsed_lease(q outbox.queue, order_key bigint, id bigint) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    lapsed record;
+BEGIN
+    SELECT m.subscription, m.attempts, m.last_error INTO lapsed FROM outbox.queued_message m
+    WHERE m.order_key = order_key AND m.id = id;
+    -- A first attempt parks nothing here, because another message of its batch may have ended the process.
+    IF lapsed.attempts >= greatest(q.max_attempts, 2) THEN
+        PERFORM outbox.fail_queued(order_key, id, outbox.lapsed_error(), NULL);
+        RETURN false;
+    ELSIF lapsed.last_error IS DISTINCT FROM outbox.overdue_error() THEN
+        UPDATE outbox.queued_message m
+        SET due_at = clock_timestamp() + interval '1 s', last_error = outbox.overdue_error()
+        WHERE m.order_key = order_key AND m.id = id;
+        RETURN false;
+    END IF;
+    PERFORM outbox.count_for_queue(lapsed.subscription, 'failed');
+    RETURN true;
+END $$;
+COMMENT ON FUNCTION outbox.end_lapsed_lease IS
+'part of outbox.receive(): whether a message whose lease has lapsed gets its next attempt now; if not, it is put off or
+parked';
+
+-- A message that has failed comes alone, so that one which ends its process takes no others along a second time.
 -- A process with several handlers can still lose two messages again and again. So the third and the last attempts
 -- of those take turns.
 -- Locking a row writes to the WAL. So the cursor itself leaves out the messages that the loop would only pass over:
@@ -126,8 +152,7 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     began timestamptz := clock_timestamp();
     due_messages CURSOR (since timestamptz) FOR
-        SELECT m.ctid, m.order_key, m.id, m.subscription, m.stored_at, m.due_at, m.attempts, m.behind, m.leased,
-               m.last_error, m.message
+        SELECT m.ctid, m.order_key, m.id, m.stored_at, m.due_at, m.attempts, m.behind, m.leased, m.message
         FROM outbox.queued_message m
         WHERE m.queue = q.id AND m.due_at BETWEEN since AND began
           AND CASE WHEN m.behind THEN NOT outbox.queued_is_too_new(m.order_key, m.id, m.stored_at)
@@ -143,28 +168,17 @@ DECLARE
 BEGIN
     FOR due IN due_messages(place) LOOP
         next_place := least(next_place, due.due_at);
-        CONTINUE WHEN due.behind AND NOT outbox.queued_is_first(due.order_key, due.id, due.stored_at);
-        EXIT WHEN due.attempts > 0 AND given_rows IS NOT NULL;
-        IF due.leased THEN
-            -- A first attempt parks nothing here, because another message of its batch may have ended the process.
-            IF due.attempts >= greatest(q.max_attempts, 2) THEN
-                PERFORM outbox.fail_queued(due.order_key, due.id, outbox.lapsed_error(), NULL);
-                CONTINUE;
-            ELSIF due.last_error IS DISTINCT FROM outbox.overdue_error() THEN
-                UPDATE outbox.queued_message m
-                SET due_at = clock_timestamp() + interval '1 s', last_error = outbox.overdue_error()
-                WHERE m.order_key = due.order_key AND m.id = due.id;
-                CONTINUE;
-            END IF;
-            PERFORM outbox.count_for_queue(due.subscription, 'failed');
+        IF due.behind OR due.attempts > 0 THEN
+            CONTINUE WHEN due.behind AND NOT outbox.queued_is_first(due.order_key, due.id, due.stored_at);
+            EXIT WHEN due.attempts > 0 AND given_rows IS NOT NULL;
+            CONTINUE WHEN due.leased AND NOT outbox.end_lapsed_lease(q, due.order_key, due.id);
         END IF;
         given := due.message;
         given.attempt := due.attempts + 1;
         messages := messages || given;
         given_rows := given_rows || due.ctid;
-        EXIT WHEN due.attempts > 0 OR cardinality(given_rows) = batch_size;
         given_bytes := given_bytes + pg_column_size(given);
-        EXIT WHEN given_bytes >= outbox.most_batch_bytes();
+        EXIT WHEN due.attempts > 0 OR cardinality(given_rows) = batch_size OR given_bytes >= outbox.most_batch_bytes();
     END LOOP;
     place := next_place;
     IF given_rows IS NOT NULL THEN
@@ -260,7 +274,32 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.receive_for IS 'what outbox.receive() does, for a caller whose rights it checks';
 
+CREATE FUNCTION outbox.enter_queue(caller oid, role name, queue integer) RETURNS boolean LANGUAGE sql VOLATILE
+RETURN CASE WHEN outbox.may_handle(caller, role)
+                 AND pg_catalog.current_setting('outbox_receive.called', true) IS DISTINCT FROM 'on'
+            THEN pg_catalog.pg_advisory_xact_lock_shared(outbox.queue_lock_key(queue)) IS NOT NULL END;
+COMMENT ON FUNCTION outbox.enter_queue IS
+'part of outbox.take(): gets the lock that a queue''s handlers share; null if the caller may take no message now';
+
+CREATE FUNCTION outbox.refuse_take(caller oid, queue text, event_id uuid) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM outbox.own_queue(caller, queue);
+    IF event_id IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'event_id must not be null';
+    ELSIF current_setting('outbox_receive.called', true) = 'on' THEN
+        RAISE invalid_transaction_state
+            USING MESSAGE = 'outbox.take() cannot run in the transaction of outbox.receive()',
+            DETAIL = 'A rollback would undo the count of attempts.', HINT = 'Commit after outbox.receive().';
+    END IF;
+    RAISE SQLSTATE 'OBQ01' USING MESSAGE = format('event %s cannot be taken from queue "%s"', event_id, queue),
+        DETAIL = 'It is already handled, parked or removed, or it was not received.',
+        HINT = 'Roll back, and go on with the next message.';
+END $$;
+COMMENT ON FUNCTION outbox.refuse_take IS 'part of outbox.take(): fails with the reason why a message was not found';
+
 -- It fails instead of returning false, so that no caller can overlook it and commit a second effect.
+-- begin_attempt_for() has the same statements.
 CREATE FUNCTION outbox.take_for(caller oid, queue text, event_id uuid) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
 SET plan_cache_mode = force_generic_plan SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off AS $$
@@ -272,34 +311,19 @@ BEGIN
     -- The subquery runs first, so the queue is locked before the message.
     DELETE FROM outbox.queued_message m
     WHERE m.event_id = event_id AND m.leased AND NOT m.behind AND m.queue = (
-        SELECT q.id FROM outbox.queue q
-        WHERE q.name = queue COLLATE "C"
-          AND CASE WHEN outbox.may_handle(caller, q.role)
-                        AND current_setting('outbox_receive.called', true) IS DISTINCT FROM 'on'
-                   THEN pg_advisory_xact_lock_shared(outbox.queue_lock_key(q.id)) IS NOT NULL END)
-    RETURNING m.order_key, m.id, CASE WHEN m.attempts = 1 THEN m.due_at END AS lease_end,
-              outbox.count_for_queue(m.subscription, 'applied')
+        SELECT q.id FROM outbox.queue q WHERE q.name = queue COLLATE "C" AND outbox.enter_queue(caller, q.role, q.id))
+    RETURNING m.order_key, m.id, m.attempts, m.due_at, outbox.count_for_queue(m.subscription, 'applied')
     INTO taken;
     IF NOT FOUND THEN
-        PERFORM outbox.own_queue(caller, queue);
-        IF event_id IS NULL THEN
-            RAISE null_value_not_allowed USING MESSAGE = 'event_id must not be null';
-        ELSIF current_setting('outbox_receive.called', true) = 'on' THEN
-            RAISE invalid_transaction_state
-                USING MESSAGE = 'outbox.take() cannot run in the transaction of outbox.receive()',
-                DETAIL = 'A rollback would undo the count of attempts.', HINT = 'Commit after outbox.receive().';
-        END IF;
-        RAISE SQLSTATE 'OBQ01' USING MESSAGE = format('event %s cannot be taken from queue "%s"', event_id, queue),
-            DETAIL = 'It is already handled, parked or removed, or it was not received.',
-            HINT = 'Roll back, and go on with the next message.';
+        PERFORM outbox.refuse_take(caller, queue, event_id);
     END IF;
     -- This is a statement of its own, because the DELETE may have waited since it took its snapshot.
     SELECT m.id INTO successor FROM outbox.queued_message m WHERE m.order_key = taken.order_key AND m.id > taken.id
     ORDER BY m.id LIMIT 1;
     IF FOUND THEN
         UPDATE outbox.queued_message m
-        SET behind = false, leased = m.leased AND taken.lease_end IS NOT NULL,
-            due_at = greatest(clock_timestamp(), CASE WHEN m.leased THEN taken.lease_end END)
+        SET behind = false, leased = m.leased AND taken.attempts = 1,
+            due_at = greatest(clock_timestamp(), CASE WHEN m.leased AND taken.attempts = 1 THEN taken.due_at END)
         WHERE m.order_key = taken.order_key AND m.id = successor;
     END IF;
 END $$;

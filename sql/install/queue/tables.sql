@@ -64,6 +64,9 @@ COMMENT ON COLUMN outbox.queued_message.subscription IS 'the id of the subscript
 COMMENT ON COLUMN outbox.queued_message.attempts IS 'the attempts that have begun';
 COMMENT ON COLUMN outbox.queued_message.last_error IS 'the text of the last failure';
 COMMENT ON COLUMN outbox.queued_message.message IS 'the message as the stream has delivered it';
+-- A backlog fills these indexes in ascending order, and receive() then adds a second entry beside each first one.
+ALTER INDEX outbox.queued_message_event SET (fillfactor = 45);
+ALTER INDEX outbox.queued_message_age SET (fillfactor = 45);
 
 -- ------------------------------------------------- messages by their state
 
