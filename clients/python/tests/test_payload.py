@@ -434,6 +434,21 @@ def test_a_field_that_its_dataclass_computes_keeps_that_value():
     assert received(Halved, codec.write(Halved(3))).payload == Halved(3)
 
 
+def test_a_field_that_its_dataclass_would_compute_anew_arrives_as_it_was_enqueued():
+    @dataclass
+    class Stamped:
+        key: UUID = field(init=False)
+        at: datetime | None = field(init=False, default=None)
+
+        def __post_init__(self):
+            self.key, self.at = uuid4(), datetime.now(UTC)
+
+    stamped = Stamped()
+    assert received(list[Stamped], codec.write([stamped])).payload == [stamped]
+    with pytest.raises(TypeError, match=r"payload\.key"):
+        received(Stamped, '{"key": 1}')
+
+
 def test_a_long_fraction_is_a_float_in_a_model_unless_its_field_has_a_decimal():
     class Part(pydantic.BaseModel, strict=True):
         exact: list[Decimal] = pydantic.Field(alias="sums")

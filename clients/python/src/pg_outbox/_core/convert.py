@@ -6,7 +6,6 @@ Unknown fields are ignored, so that a producer can add one. An error names the f
 import math
 from collections import abc
 from contextlib import suppress
-from dataclasses import MISSING
 from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
@@ -16,7 +15,8 @@ from uuid import UUID
 
 from .annotations import adapter_of, bare, fields_of, is_choice_of_models, is_model, is_record, is_union, late_fields_of
 from .model_json import json_for
-from .numbers import fits_float, with_floats
+from .numbers import fits_float, parse_decimals, with_floats
+from .writing import write
 
 # For each scalar, the types of JSON that it is made from, and how.
 _SCALARS: dict[Any, tuple[tuple[type, ...], abc.Callable[[Any], Any]]] = {
@@ -181,7 +181,7 @@ class _Conversion:
         self.misfits += len(kinds) - len(fields)
         record = kind(**fields)
         for name in late.keys() & items.keys():
-            if not _has_computed(record, name):
+            if not _has_computed(record, name, items[name]):
                 object.__setattr__(record, name, self.convert(late[name], items[name], f"{path}.{name}"))
         return record
 
@@ -223,10 +223,12 @@ def _are_twins(kind: Any, other: Any) -> bool:
     return types is not None and types == _types_of(other)
 
 
-def _has_computed(record: Any, name: str) -> bool:
-    """Returns whether __post_init__() has given a value to this field, which is no argument of the dataclass."""
-    field = record.__dataclass_fields__[name]
-    return field.default_factory is MISSING and getattr(record, name, MISSING) is not field.default
+def _has_computed(record: Any, name: str, value: Any) -> bool:
+    """Returns whether the field already has the enqueued value. It may then have a type that JSON does not tell."""
+    try:
+        return bool(parse_decimals(write(getattr(record, name))) == value)
+    except (AttributeError, TypeError, ValueError):
+        return False
 
 
 def _has_aliases(record: Any) -> bool:
