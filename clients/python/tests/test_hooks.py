@@ -322,3 +322,18 @@ def test_the_error_at_the_end_of_a_plain_hook_names_the_remedy(shop, queue, capl
     shop.work(queue)
     (message,) = caplog.messages
     assert (shop.effects(), "pass_transaction=True" in message, "too late" in message) == (["1"], True, True)
+
+
+def test_a_row_that_a_plain_hook_adds_to_the_ended_session_is_not_dropped_in_silence(shop, caplog):
+    queue, kept = pg_outbox.sqlalchemy.Queue(shop.queue, sessionmaker(create_engine("postgresql+psycopg://"))), []
+    queue.on("placed")(lambda event, session: kept.append(session))
+
+    @queue.around
+    @contextmanager
+    def audit(event):
+        yield
+        kept[0].add(Effect(name="audit"))
+
+    shop.put(1)
+    shop.work(queue)
+    assert (shop.effects(), "pass_transaction=True" in caplog.text) == ([], True)

@@ -10,7 +10,7 @@ from django.db.models.signals import post_save, pre_save
 from django_models import Effect
 
 from pg_outbox import outside
-from pg_outbox.django import Queue
+from pg_outbox.django import Queue, enqueue
 
 
 @pytest.fixture(autouse=True)
@@ -257,6 +257,24 @@ def test_a_hook_cannot_keep_its_atomic_open_beyond_the_commit(shop, caplog):
     shop.put("2")
     shop.work(queue)
     assert shop.effects() == ["2"]
+
+
+def test_what_a_plain_hook_writes_after_its_yield_commits_by_itself(shop, caplog):
+    queue = Queue(shop.queue)
+    queue.on("placed")(lambda event: 1 / int(event.aggregate_id))
+
+    @queue.around
+    @contextmanager
+    def audit(event):
+        yield
+        enqueue(shop.queue, event.aggregate_id, "handled", {})
+        Effect.objects.create(name=event.aggregate_id)
+
+    shop.put("0", "1")
+    shop.work(queue)
+    events = shop.connection.execute("SELECT aggregate_id FROM outbox.events WHERE aggregate_type = %s", [shop.queue])
+    assert (events.fetchall(), shop.effects(), list(shop.errors())) == ([("1",)], ["1"], ["0"])
+    assert "is handled" not in caplog.text
 
 
 def test_a_hook_and_later_handlers_can_use_a_cursor_in_its_own_thread(shop, caplog):

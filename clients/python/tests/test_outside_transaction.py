@@ -322,6 +322,58 @@ def test_a_hook_can_mean_the_writes_of_a_whole_queue_but_the_code_that_starts_it
     assert (names_in(other_database), list(shop.errors())) == ((["1"], []) if is_meant else ([], ["1"]))
 
 
+def queue_of(client, name):
+    if client == "sqlalchemy":
+        return Queue(name, sessionmaker(create_engine("postgresql+psycopg://")))
+    return django.Queue(name) if client == "django" else pg_outbox.psycopg.Queue(name, psycopg.connect)
+
+
+OWN_WRITES = {
+    "django model": lambda name: DjangoEffect.objects.create(name=name),
+    "django mirror": lambda name: DjangoEffect.objects.using("replica").create(name=name),
+    "django raw": lambda name: hidden_write_of_django("default", name),
+    "django event": lambda name: django.enqueue("invoice", name, "issued", {}),
+    "sqlalchemy add": lambda name, session: session.add(Effect(name=name)),
+    "sqlalchemy insert": lambda name, session: session.execute(insert(Effect).values(name=name)),
+    "sqlalchemy raw": lambda name, session: session.execute(text(HIDDEN_WRITE.format(name))),
+    "psycopg insert": lambda name, connection: connection.execute("INSERT INTO effects VALUES (%s)", [name]),
+    "psycopg event": lambda name, connection: pg_outbox.psycopg.enqueue(connection, "invoice", name, "issued", {}),
+}
+
+
+@pytest.mark.parametrize("way", OWN_WRITES)
+def test_outside_refuses_a_write_that_would_be_undone_with_the_attempt(shop, way):
+    """A hook that allows the writes of the whole queue does not speak for the handler's own."""
+    queue = queue_of(way.split()[0], shop.queue)
+    queue.around(lambda event: outside() if event.aggregate_id != "careless" else nullcontext())
+
+    @queue.on("placed")
+    def handle(event, *handle):
+        with nullcontext() if event.aggregate_id == "usual" else outside():
+            OWN_WRITES[way](event.aggregate_id, *handle)
+
+    shop.put("careless", "in a hook", "usual")
+    shop.work(queue)
+    errors = {name: "second connection" in error for name, error in shop.errors().items()}
+    assert errors == {"careless": True, "in a hook": True}
+    assert shop.effects() == ([] if way.endswith("event") else ["usual"])
+
+
+def test_outside_can_read_the_handlers_own_writes_and_copy_them(shop, other_database):
+    queue = django.Queue(shop.queue)
+
+    @queue.on("placed")
+    def handle(event):
+        DjangoEffect.objects.create(name="before")
+        with outside():
+            DjangoEffect.objects.using("other").create(name=DjangoEffect.objects.get().name)
+        DjangoEffect.objects.create(name="after")
+
+    shop.put("1")
+    shop.work(queue)
+    assert (shop.effects(), names_in(other_database)) == (["after", "before"], ["before"])
+
+
 def test_a_handler_of_the_log_can_store_the_failure_of_an_attempt(shop, engine, other_database):
     other = create_engine(engine.url.set(database="other"))
     queue = Queue(shop.queue, sessionmaker(engine))

@@ -180,6 +180,34 @@ def test_a_function_can_set_a_setting_on_connecting_and_in_a_handler(shop, funct
     assert run_twice(shop, connect, statement)[0] == ["nobody"] * 2
 
 
+def test_a_locked_table_that_a_function_reads_does_not_stop_the_worker(shop, functions):
+    shop.connection.execute("CREATE FUNCTION count_visits() RETURNS bigint RETURN (SELECT count(*) FROM visits)")
+    try:
+        with psycopg.connect() as migration:
+            migration.execute("LOCK visits")
+            assert run_twice(shop, psycopg.connect, "SELECT enter('acme')") == (["", ""], 2)
+    finally:
+        shop.connection.execute("DROP FUNCTION count_visits")
+
+
+@pytest.mark.parametrize(
+    ("body", "sessions"),
+    [
+        ("SELECT set_config('app.tenant', tenant, true)", 1),
+        ("SELECT set_config('app.other', tenant, true); SELECT set_config('app.tenant', tenant, false)", 2),
+        ("SELECT pg_try_advisory_lock(4711)", 2),
+        ("SELECT enter(tenant)", 2),
+        ("INSERT INTO visits DEFAULT VALUES", 2),
+    ],
+)
+def test_a_function_in_standard_sql_costs_a_connection_only_if_its_effect_lasts(shop, functions, body, sessions):
+    shop.connection.execute(f"CREATE PROCEDURE standard(tenant text) BEGIN ATOMIC {body}; END")
+    try:
+        assert run_twice(shop, psycopg.connect, "CALL standard('acme')") == (["", ""], sessions)
+    finally:
+        shop.connection.execute("DROP PROCEDURE standard")
+
+
 @pytest.mark.parametrize(
     ("statement", "values"),
     [

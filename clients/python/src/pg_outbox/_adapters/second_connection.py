@@ -1,4 +1,7 @@
-"""Lets a handler only read on any connection but its own, because each retry would repeat a write there."""
+"""Lets a handler only read on any connection but its own, because each retry would repeat a write there.
+
+Inside outside(), it is the other way round, because a failure would undo a write on the handler's own connection.
+"""
 
 import re
 from collections.abc import Callable
@@ -6,7 +9,7 @@ from contextlib import closing, suppress
 from typing import Any, NamedTuple, TypeVar
 
 from .._core.errors import sqlstate_of
-from .._core.scope import is_outside
+from .._core.scope import UNDONE_WRITE, is_outside, means_outside
 from .._executor.attempt import Attempt, Stage, current_attempt
 
 T = TypeVar("T")
@@ -35,7 +38,7 @@ _IN_SAVEPOINT = _ReadOnly(
 
 
 def guarding_attempt() -> Attempt | None:
-    """Returns the attempt to which the caller's writes belong, or None if the caller may write anywhere.
+    """Returns the attempt to which the caller's writes belong, or None if it may use a second connection.
 
     A handler's tasks inherit its attempt, and so do the threads that copy its context.
     """
@@ -43,21 +46,26 @@ def guarding_attempt() -> Attempt | None:
     return attempt if attempt and attempt.stage < Stage.COMMITTED and not is_outside.get() else None
 
 
-def attempt_bypassed_by(driver_connection: object) -> Attempt | None:
-    """Returns the caller's attempt, if this connection is not its own and therefore must not write."""
-    attempt = guarding_attempt()
-    if attempt and attempt.transaction and attempt.transaction.driver.connection is not driver_connection:
-        return attempt
-    return None
+def attempt_forbidding(driver_connection: object) -> Attempt | None:
+    """Returns the caller's attempt, if the caller must not write on this connection."""
+    attempt = current_attempt.get()
+    if not (attempt and attempt.stage < Stage.COMMITTED and (transaction := attempt.transaction)):
+        return None
+    if transaction.driver.connection is not driver_connection:
+        return None if is_outside.get() else attempt
+    # In a test of SQLAlchemy, a second session can have the same connection.
+    return attempt if means_outside.get() and (transaction.is_owned or transaction.ambient) else None
 
 
 def refusal(advice: str) -> str:
+    if means_outside.get():
+        return UNDONE_WRITE
     return f"this write is outside the handler's transaction, so each retry would repeat it: {advice}"
 
 
 def refuse_second_connection(driver_connection: object, advice: str) -> None:
     """Call it before a statement that is known to write."""
-    if attempt := attempt_bypassed_by(driver_connection):
+    if attempt := attempt_forbidding(driver_connection):
         attempt.refuse(refusal(advice))
 
 

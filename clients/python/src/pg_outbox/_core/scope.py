@@ -7,19 +7,27 @@ from contextvars import ContextVar
 from .errors import OutsideTransaction
 
 is_outside = ContextVar("outbox_outside", default=False)
+means_outside = ContextVar("outbox_means_outside", default=False)
+"""It is false inside a hook's block that surrounds the handler, because that only gives a permission."""
+
+UNDONE_WRITE = (
+    "this write in outside() is on the handler's own connection, so a failure would undo it: "
+    "use a second connection, such as another alias or session, or make and flush it before the block"
+)
 
 
 @contextmanager
 def outside() -> Iterator[None]:
     """Allows an event without a transaction, and in a handler a write on a second connection, which a retry repeats.
 
-    It moves nothing out of the transaction: a write on the handler's own connection stays there.
+    It refuses a write on the handler's own connection, which would be undone with the attempt.
     """
-    token = is_outside.set(True)
+    permission, intent = is_outside.set(True), means_outside.set(True)
     try:
         yield
     finally:
-        is_outside.reset(token)
+        is_outside.reset(permission)
+        means_outside.reset(intent)
 
 
 def refuse_event(advice: str) -> None:

@@ -118,11 +118,21 @@ ROLL_BACK_AND_UNLOCK = f"ROLLBACK AND CHAIN; {UNLOCK}"
 
 # Its rows have a name, and the code that the name can run: that of a function, or the trigger of a table.
 # The escapes keep the bytes of any encoding readable.
+#
+# A body in standard SQL is stored as a tree, and pg_get_function_sqlbody() would lock its tables. So such a body gets a
+# row for each function and table in that tree, except for a set_config() whose last argument is the constant true.
 FUNCTION_SOURCES = Statement("""
-    SELECT proname::text,
-        encode(convert_to(coalesce(pg_get_function_sqlbody(p.oid), prosrc), getdatabaseencoding()), 'escape')
-    FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace JOIN pg_language l ON l.oid = prolang
-    WHERE nspname NOT IN ('pg_catalog', 'information_schema', 'outbox') AND lanname NOT IN ('c', 'internal')
+    WITH functions AS (
+        SELECT proname::text, prosrc, regexp_replace(prosqlbody::text,
+            ':funcid ' || 'set_config'::regproc::oid || ' [^(]*[(][^()]*:constvalue 1 [[] 1[ 0]*].[)]', '', 'g') AS tree
+        FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace JOIN pg_language l ON l.oid = prolang
+        WHERE nspname NOT IN ('pg_catalog', 'information_schema', 'outbox') AND lanname NOT IN ('c', 'internal'))
+    SELECT proname, encode(convert_to(prosrc, getdatabaseencoding()), 'escape') FROM functions
+    UNION ALL
+    SELECT f.proname, coalesce(CASE reference[1]
+        WHEN 'funcid' THEN (SELECT p.proname || '()' FROM pg_proc p WHERE p.oid = reference[2]::oid)
+        ELSE (SELECT c.relname::text FROM pg_class c WHERE c.oid = reference[2]::oid) END, '')
+    FROM functions f, regexp_matches(tree, '(funcid|relid) ([0-9]+)', 'g') AS reference
     UNION ALL
     SELECT relname::text, proname::text
     FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid JOIN pg_proc p ON p.oid = tgfoid

@@ -4,7 +4,9 @@ A reset cannot take the place of that. PostgreSQL does not list custom settings,
 on connecting would be lost, and a client that remembers its SET would not repeat it.
 """
 
+import math
 import re
+import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
@@ -34,6 +36,8 @@ _LAST_ARGUMENT = re.compile(
     re.VERBOSE,
 )
 _WORD = re.compile(r"\w+")
+# The functions are read again after so many seconds, because a migration can change them.
+_READ_AFTER = 60
 
 
 class Leftovers:
@@ -42,6 +46,23 @@ class Leftovers:
     def __init__(self) -> None:
         self._names: frozenset[str] = frozenset()
         """The functions that have such a statement or call one that does, and the tables whose triggers do."""
+        self._read_at = -math.inf
+
+    @property
+    def is_outdated(self) -> bool:
+        return time.monotonic() - self._read_at > _READ_AFTER
+
+    def claim_reading(self) -> bool:
+        """Returns whether the caller must read the functions. Meanwhile, others go on with the last result, if any."""
+        if not self.is_outdated:
+            return False
+        if self._read_at > -math.inf:
+            self._read_at = time.monotonic()
+        return True
+
+    def expire(self) -> None:
+        """Call it when a reading has failed, or the database, because another may take its place."""
+        self._read_at = -math.inf
 
     def learn(self, sources: Iterable[Sequence[str]]) -> None:
         """Takes the rows of sql.FUNCTION_SOURCES."""
@@ -51,6 +72,7 @@ class Leftovers:
             found = {name for name, text in texts if not found.isdisjoint(_WORD.findall(text))} - names
             names = names | found
         self._names = frozenset(names)
+        self._read_at = time.monotonic()
 
     def can_come_from(self, statement: str, values: Any = None) -> bool:
         """In doubt it returns true, which only costs a connection."""

@@ -7,7 +7,8 @@ from typing import Any
 from sqlalchemy import Engine, event
 
 from ..._core.sql import is_write
-from ..second_connection import attempt_bypassed_by, guarding_attempt, refusal, run_read_only
+from ..._executor.attempt import current_attempt
+from ..second_connection import attempt_forbidding, refusal, run_read_only
 from .binds import commits_itself
 
 OWN_SESSION = "use the handler's session and the queue's engine, or write and flush in pg_outbox.outside()"
@@ -19,10 +20,10 @@ def _listen(name: str) -> None:
     def only_read(cursor: object, sql: str, *arguments: Any) -> bool:
         """Returns whether it has run the statement."""
         context = arguments[-1]
-        if context is None or guarding_attempt() is None:
+        if context is None or current_attempt.get() is None:
             return False
         connection, dialect = context.root_connection, context.dialect
-        attempt = attempt_bypassed_by(connection.connection.driver_connection)
+        attempt = attempt_forbidding(connection.connection.driver_connection)
         if attempt is None:
             return False
         if is_write(sql):
