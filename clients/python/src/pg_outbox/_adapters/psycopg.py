@@ -14,6 +14,7 @@ from .._core.sql import Statement
 from .._driver.driver import Driver, Rows
 
 _OUTSIDE = (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
+_SUCCESS = (ExecStatus.COMMAND_OK, ExecStatus.TUPLES_OK)
 
 
 class _Base(Driver):
@@ -52,11 +53,11 @@ class Psycopg(_Base):
         if not (self.connection.autocommit or self.is_in_transaction()):
             sql = f"{self.begin_command()}; {sql}"
         # A cursor would hand the interpreter's lock to other threads several times for each statement.
-        encoding = self.connection.info.encoding
+        command = sql.encode() if sql.isascii() else sql.encode(self.connection.info.encoding)
         with self.connection.lock:
-            result = self.connection.pgconn.exec_(sql.encode(encoding))
-        if result.status not in (ExecStatus.COMMAND_OK, ExecStatus.TUPLES_OK):
-            raise error_from_result(result, encoding)
+            result = self.connection.pgconn.exec_(command)
+        if result.status not in _SUCCESS:
+            raise error_from_result(result, self.connection.info.encoding)
 
     async def fetch(self, statement: Statement) -> Rows:
         return self._cursor.execute(statement.with_placeholders("%s"), statement.values, prepare=False).fetchall()

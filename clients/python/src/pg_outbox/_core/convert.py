@@ -9,6 +9,7 @@ from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
+from functools import cache
 from types import NoneType
 from typing import Any, Literal, get_args, get_origin
 from uuid import UUID
@@ -136,6 +137,8 @@ class _Conversion:
 
     def _scalar(self, kind: Any, value: Any, path: str) -> Any:
         sources, make = _SCALARS[kind]
+        if type(value) is kind and kind is not float:
+            return value
         if type(value) in sources:
             with suppress(ValueError, ArithmeticError):
                 result = make(value)
@@ -169,8 +172,8 @@ class _Conversion:
 
     def _record(self, kind: Any, items: dict[str, Any], path: str) -> Any:
         kinds, required = fields_of(kind)
-        if missing := required - items.keys():
-            raise TypeError(f"{path}.{min(missing)} is missing")
+        if not required <= items.keys():
+            raise TypeError(f"{path}.{min(required - items.keys())} is missing")
         if _has_aliases(kind):
             raise _aliased(kind, path)
         fields = {name: self.convert(kinds[name], items[name], f"{path}.{name}") for name in kinds if name in items}
@@ -180,8 +183,8 @@ class _Conversion:
         self.matches += 1 + len(fields)
         self.misfits += len(kinds) - len(fields)
         record = kind(**fields)
-        for name in late.keys() & items.keys():
-            if not _has_computed(record, name, items[name]):
+        for name in late:
+            if name in items and not _has_computed(record, name, items[name]):
                 object.__setattr__(record, name, self.convert(late[name], items[name], f"{path}.{name}"))
         return record
 
@@ -231,6 +234,7 @@ def _has_computed(record: Any, name: str, value: Any) -> bool:
         return False
 
 
+@cache
 def _has_aliases(record: Any) -> bool:
     """A dataclass of pydantic is written with its names, but would ignore those."""
     return any(field.validation_alias for field in getattr(record, "__pydantic_fields__", {}).values())
