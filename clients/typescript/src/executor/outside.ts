@@ -6,7 +6,7 @@ import { AsyncLocalStorage } from 'node:async_hooks'
 import { codeOf } from '../core/errors.js'
 import { Calls } from '../driver/connection.js'
 import { refuseLeftSettings } from '../driver/leftovers.js'
-import { finishResult, refuse } from './result.js'
+import { finishResult, FUNCTION, refuse } from './result.js'
 
 type Context = RunningHandler | 'meant' | undefined
 
@@ -131,10 +131,10 @@ export function outsideTransaction<Result>(work: () => Result): Promise<Awaited<
 	// A lazy query runs only when it is awaited, so that must happen inside the context.
 	return context.run('meant', async (): Promise<Awaited<Result>> => {
 		const result = await work()
-		const lazyWork = await finishResult(result)
-
 		// A function is the caller's to use, such as one that ends a subscription.
-		if (lazyWork && typeof result !== 'function') refuse(lazyWork, 'the work of outsideTransaction()')
+		const lazyWork = await finishResult(result, FUNCTION)
+
+		if (lazyWork) refuse(lazyWork, 'the work of outsideTransaction()')
 		return result
 	})
 }
