@@ -10,6 +10,7 @@ use warnings;
 use IPC::Run;
 use JSON::PP;
 use OutboxDocs;
+use OutboxExamples qw(find_pooler start_pooler);
 use OutboxNode;
 use OutboxRelease qw(newest_release released_blocks);
 use OutboxSource;
@@ -102,6 +103,8 @@ run_in($library, 'the API has all that the last release had', qw(node --experime
 
 local $ENV{OUTBOX_TEST_EDITIONS} = encode_json(\@editions);
 local $ENV{OUTBOX_TEST_KIT} = kit_file();
+local $ENV{OUTBOX_TEST_POOLED} =
+  find_pooler() ? url_of(start_pooler($node{kit}, 'shop', 'app', { pool_size => 3 }), 'shop') : '';
 run_in($library, "test/$_.test.ts passes",
 	qw(timeout 400 node --experimental-strip-types --test-reporter=spec), "test/$_.test.ts")
   foreach qw(long_waits pglite casts payloads);

@@ -22,6 +22,9 @@ const PATIENCE_MS = 60_000
 
 export const editions = JSON.parse(process.env.OUTBOX_TEST_EDITIONS!) as Edition[]
 export const extensionUrl = editions[0]!.url
+export const kitUrl = editions[1]!.url
+/** It leads to the kit through PgBouncer in transaction mode, if the machine has that. */
+export const pooledUrl = process.env.OUTBOX_TEST_POOLED
 
 export function changeUrl(url: string, changes: Partial<URL>): string {
 	return Object.assign(new URL(url), changes).href

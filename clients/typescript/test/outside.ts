@@ -6,8 +6,9 @@ import { once } from 'node:events'
 import { mkdtemp, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { describe, it, type TestContext } from 'node:test'
-import { setImmediate } from 'node:timers/promises'
+import { inspect } from 'node:util'
 import { PrismaPg } from '@prisma/adapter-pg'
+import Bottleneck from 'bottleneck'
 import pg from 'pg'
 import { Outbox, outsideTransaction, Park, type Message } from 'pg-outbox-client'
 import { prismaAdapter } from 'pg-outbox-client/prisma'
@@ -15,9 +16,10 @@ import type { ReservedSql, Sql } from 'postgres'
 import { PrismaClient } from '../build/prisma/client.ts'
 import { onPool } from './client.ts'
 import { clients } from './clients.ts'
-import { changeUrl, extensionUrl, Fixture, until, type Connect } from './fixture.ts'
+import { changeUrl, extensionUrl, Fixture, kitUrl, pooledUrl, until, type Connect } from './fixture.ts'
 
 type Work<Root> = (f: Fixture, root: Root, tx: unknown) => unknown
+type Schedule = <Result>(job: () => Promise<Result>) => Promise<Result>
 
 const REFUSED = /written outside its transaction.*outsideTransaction\(\)/
 const insert = (f: Fixture, name: string) => `INSERT INTO effects (name) VALUES ('${f.queue} ${name}')`
@@ -47,6 +49,18 @@ async function passes<Root>(t: TestContext, connect: Connect, effects: string[],
 
 	await drain(f, work)
 	assert.deepEqual(await f.effects(), [...effects, 'a/placed'])
+}
+
+/** Reads the test's setting in so many transactions at once. PgBouncer has no more than three sessions. */
+async function settingOfSessions(f: Fixture, count = 3): Promise<unknown[]> {
+	const values: unknown[] = []
+
+	await f.client.transaction(async tx => {
+		const [row] = await f.send(tx, `SELECT coalesce(current_setting('app.${f.queue}', true), '') AS v`)
+
+		values.push(...Object.values(row!) as unknown[], ...(count > 1 ? await settingOfSessions(f, count - 1) : []))
+	})
+	return values
 }
 
 function ofEachClient(connect: Connect) {
@@ -99,15 +113,16 @@ function ofEachClient(connect: Connect) {
 		assert.deepEqual(await f.effects(), [])
 	})
 
-	it('leaves no setting on a connection of the pool', async t => {
-		const f = await Fixture.begin(t, extensionUrl, connect)
-		const look = () => f.send(f.client.root, "SELECT coalesce(current_setting('app.tenant', true), '') AS tenant")
+	for (const [where, url] of [['the pool', kitUrl], ['PgBouncer', pooledUrl]] as const) {
+		it(`leaves no setting on a connection of ${where}`, { skip: !url }, async t => {
+			const f = await Fixture.begin(t, kitUrl, connect, { url: url! })
 
-		// An adapter refuses the statement, or closes its connection.
-		await drain(f, (_, root) => f.send(root, "SELECT set_config('app.tenant', 'north', false)")).catch(() => {})
-		assert.match(String(await f.stored('last_error')), /^$|would outlast/)
-		assert.deepEqual((await Promise.all([look(), look(), look()])).flat().flatMap(Object.values), ['', '', ''])
-	})
+			// An adapter refuses the statement, or closes its connection.
+			await drain(f, (_, root) => f.send(root, `SELECT set_config('app.${f.queue}', 'north', false)`)).catch(() => {})
+			assert.match(String(await f.stored('last_error')), /^$|would outlast/)
+			assert.deepEqual(await settingOfSessions(f), ['', '', ''])
+		})
+	}
 
 	it('runs a meant list of queries, or refuses it', async t => {
 		const f = await Fixture.begin(t, extensionUrl, connect)
@@ -117,12 +132,6 @@ function ofEachClient(connect: Connect) {
 		const isRun = await meant.then(() => true, (error: Error) => !/a query that nothing runs/.test(error.message))
 
 		assert.deepEqual(await f.effects(), isRun ? ['listed'] : [])
-	})
-
-	it('returns a function of meant work to its caller', async () => {
-		const unsubscribe = () => {}
-
-		assert.equal(await outsideTransaction(() => unsubscribe), unsubscribe)
 	})
 
 	it('refuses the write of a handler that goes on after its timeout', async t => {
@@ -185,6 +194,86 @@ function ofEachClient(connect: Connect) {
 	})
 }
 
+/**
+ * Runs a job of the caller in a real limiter, until a request's job waits behind it. It returns the request's result.
+ * This limiter starts each job from the one before it, and so in that one's context.
+ */
+async function shareLimiter(request: (schedule: Schedule) => Promise<unknown>): Promise<unknown> {
+	const limiter = new Bottleneck({ maxConcurrent: 1 })
+	let served!: Promise<unknown>
+
+	await limiter.schedule(async () => {
+		served = asRequest(() => request(job => limiter.schedule(job)))
+		await until(() => limiter.counts().QUEUED, 1)
+	})
+	return served
+}
+
+function inLimiter(connect: Connect) {
+	const place = (f: Fixture, tx: unknown) =>
+		f.client.write(tx, `${f.queue} request`).then(() => f.outbox.enqueue(tx, f.event('r/placed')))
+
+	it("refuses no read of a request, in a limiter that a handler's job has started", t =>
+		passes(t, connect, [], (f, root) => shareLimiter(schedule => schedule(async () => {
+			assert.deepEqual((await f.send(root, 'SELECT 7 AS n')).map(Object.values), [[7]])
+			await f.client.transaction(tx => f.send(tx, 'SELECT count(*) FROM effects'))
+		}))))
+
+	for (const [how, request] of Object.entries<(f: Fixture, schedule: Schedule) => Promise<unknown>>({
+		'begins before its job': (f, schedule) => f.client.transaction(tx => schedule(() => place(f, tx))),
+		'begins in a bound job': (f, schedule) =>
+			schedule(AsyncResource.bind(() => f.client.transaction(tx => place(f, tx)))),
+	})) {
+		it(`refuses no write or event of a request there, if its transaction ${how}`, async t => {
+			const f = await Fixture.begin(t, extensionUrl, connect)
+
+			await drain(f, () => shareLimiter(schedule => request(f, schedule)))
+			assert.deepEqual([await f.effects(), await f.enqueued('aggregate_id')], [['request', 'a/placed'], ['r']])
+		})
+	}
+
+	// A handler that calls the same service has the same context, and sends the same statements.
+	it('tells the remedy to a request whose transaction begins in a plain job, and loses nothing', async t => {
+		const f = await Fixture.begin(t, extensionUrl, connect)
+		const job = () => f.client.transaction(tx => f.outbox.enqueue(tx, f.event('r/placed')))
+		let refusal: unknown
+
+		await assert.rejects(drain(f, () => shareLimiter(schedule => schedule(job).catch(error => (refusal = error)))))
+		assert.match(inspect(refusal), /AsyncResource\.bind/)
+		f.work({ placed: f.record })
+		await until(f.effects, ['a/placed#2'])
+		assert.deepEqual(await f.enqueued('aggregate_id'), [])
+	})
+
+	it("refuses a handler's write after a request's job there", t =>
+		isRefused(t, connect, async (f, root) => {
+			await shareLimiter(schedule => schedule(() => f.send(root, 'SELECT 1')))
+			await f.client.write(root, `${f.queue} outside`)
+		}))
+
+	it("refuses the write of a handler's bound job, which a request's job has started", t =>
+		isRefused(t, connect, (f, root) => {
+			const job = AsyncResource.bind(async () => f.client.write(root, `${f.queue} outside`))
+
+			return asRequest(() => shareLimiter(schedule => schedule(job)))
+		}))
+}
+
+function ofMeantWork() {
+	it('returns the functions of meant work to its caller', async () => {
+		const unsubscribe = () => {}
+
+		assert.equal(await outsideTransaction(() => unsubscribe), unsubscribe)
+		assert.deepEqual(await outsideTransaction(() => [unsubscribe, [unsubscribe]]), [unsubscribe, [unsubscribe]])
+	})
+
+	it('refuses a query that meant work returns after a function', async t => {
+		const { client } = await Fixture.begin(t, extensionUrl, clients.kysely)
+
+		await assert.rejects(outsideTransaction(() => [() => {}, client.build!(client.root, 'x')]), /a query that nothing/)
+	})
+}
+
 function ofPg() {
 	const poolOf = (max: number): Connect => url => onPool(new pg.Pool({ connectionString: url, max }))
 
@@ -232,6 +321,19 @@ function ofPg() {
 			assert.deepEqual(rows, [{ tenant: 'north' }])
 		}))
 
+	it('pg: refuses a setting in a cursor behind PgBouncer', { skip: !pooledUrl }, async t => {
+		const f = await Fixture.begin(t, kitUrl, clients.pg, { url: pooledUrl! })
+		const setting = `SELECT set_config('app.${f.queue}', 'north', false)`
+
+		await assert.rejects(drain<pg.Pool>(f, async (_, pool) => {
+			const client = await pool.connect()
+
+			await once(client.query(new pg.Query(setting)), 'end').catch(() => {})
+			client.release()
+		}), /would outlast/)
+		assert.deepEqual(await settingOfSessions(f), ['', '', ''])
+	})
+
 	it('pg: refuses no callback of a request, on a connection that a handler has made or released', t =>
 		passes<pg.Pool>(t, poolOf(2), ['request'], async (f, pool) => {
 			const client = await pool.connect()
@@ -241,19 +343,6 @@ function ofPg() {
 			client.release()
 			await served
 		}))
-
-	it("pg: names the remedy for a request's job in a limiter, which a handler's job has started", async t => {
-		async function shareLimiter(f: Fixture, pool: pg.Pool, bind: <Job extends () => unknown>(job: Job) => Job) {
-			const job = asRequest(() => bind(() => pool.query(insert(f, 'request'))))
-
-			// Such a limiter calls the next job when the last one has ended.
-			await setImmediate().then(job)
-		}
-
-		await isRefused<pg.Pool>(t, clients.pg, (f, pool) => shareLimiter(f, pool, job => job), /AsyncResource\.bind/)
-		await passes<pg.Pool>(t, clients.pg, ['request'], (f, pool) =>
-			shareLimiter(f, pool, job => AsyncResource.bind(job)))
-	})
 
 	it('pg: lets what a failed handler has started write once the timeout has passed', async t => {
 		const f = await Fixture.begin(t, extensionUrl, clients.pg)
@@ -431,7 +520,13 @@ function ofPrisma() {
 const asRequest = AsyncResource.bind(<Result>(work: () => Result): Result => work())
 
 export function outside(): void {
-	for (const [name, connect] of Object.entries(clients)) describe(name, () => ofEachClient(connect))
+	for (const [name, connect] of Object.entries(clients)) {
+		describe(name, () => {
+			ofEachClient(connect)
+			inLimiter(connect)
+		})
+	}
+	ofMeantWork()
 	ofPg()
 	ofPostgres()
 	ofPrisma()

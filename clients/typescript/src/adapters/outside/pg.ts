@@ -1,11 +1,12 @@
 // Lets a handler only read through a pool of node-postgres. Kysely, Drizzle and TypeORM take their connections there.
+import { valueOf } from '../../core/sql.js'
 import { leavesSetting } from '../../driver/leftovers.js'
-import { apart, handlerOn, hasContext } from '../../executor/outside.js'
+import { apart, handlerOn, hasContext, type RunningHandler } from '../../executor/outside.js'
 import { destroy, textOf, type PgClient } from '../pg/pool.js'
-import { ReadOnlyConnection } from './read-only.js'
+import { ReadOnlyConnection, type Statement } from './read-only.js'
 
 type Release = (error?: unknown) => void
-type Client = PgClient & { release: Release; getTransactionStatus?(): unknown }
+type Client = PgClient & { release: Release; processID?: unknown; getTransactionStatus?(): unknown }
 type Query = (...parameters: unknown[]) => unknown
 type Callback = (error: unknown, ...results: unknown[]) => void
 
@@ -39,7 +40,7 @@ class Loan {
 	private readonly connection: ReadOnlyConnection
 	private readonly send: Query
 	private isReleased = false
-	/** Such a client is closed at its release. A refusal would also hit the set-up of Kysely's onCreateConnection(). */
+	/** Such a client is closed at its release. */
 	private hasSetting = false
 
 	constructor(
@@ -70,6 +71,29 @@ class Loan {
 		void this.connection.finish().then(isIdle => release(!isIdle || this.hasSetting))
 	}
 
+	/**
+	 * Closing the client ends its settings, unless a pooler keeps the session. Only then is a setting refused, because
+	 * that also hits the set-up of Kysely's onCreateConnection().
+	 */
+	private async admitSetting(handler: RunningHandler, text: string): Promise<void> {
+		const { rows } = (await this.send('SELECT pg_backend_pid()::text')) as { rows: object[] }
+
+		// A pooler gives its clients process ids of its own.
+		if (valueOf(rows[0]) !== String(this.client.processID)) handler.checkSettings(text)
+		this.hasSetting = true
+	}
+
+	private run(query: unknown, statement: Statement<unknown>): Promise<unknown> {
+		const handler = handlerOn(this.pool)
+		const text = textOf(query)
+
+		if (!handler || !leavesSetting(text)) return this.connection.run(handler, statement)
+		return this.connection.run(handler, {
+			...statement,
+			send: explain => this.admitSetting(handler, text).then(() => statement.send(explain)),
+		})
+	}
+
 	/** Like the client's, it takes a text, a configuration or a cursor, and returns a promise or calls back. */
 	private query([query, ...rest]: unknown[]): unknown {
 		const config = Object(query) as { submit?: unknown; callback?: unknown }
@@ -84,10 +108,8 @@ class Loan {
 				throw explain(error)
 			}
 		}
-		const handler = handlerOn(this.pool)
-		const answer = this.connection.run(handler, { text: textOf(query), send })
+		const answer = this.run(query, { text: textOf(query), send })
 
-		if (handler && leavesSetting(textOf(query))) this.hasSetting = true
 		if (!callback) return answer
 		answer.then(result => process.nextTick(callback, null, result), error => process.nextTick(callback, error))
 	}
@@ -101,7 +123,7 @@ class Loan {
 			return Promise.resolve()
 		}
 
-		this.connection.run(handlerOn(this.pool), { text: '', send }).catch(() => {
+		this.run(cursor, { text: '', send }).catch(() => {
 			// A closed client tells the cursor of the failure.
 			destroy(this.client)
 			if (!isSent) this.send(cursor, ...rest)
