@@ -39,7 +39,8 @@ my $owner = $$;
 my @proxies;
 
 # Options: target (a port), target_host (default 127.0.0.1), delay_ms (for mode "delay"),
-# edit (a function that gets each piece of the server's bytes, and returns what the client gets instead).
+# edit (a function that gets each piece of the server's bytes, and returns what the client gets instead),
+# lose_at (a pattern: in place of the first such piece that matches, the client gets a reset, and the server nothing).
 sub start
 {
 	my ($class, %opt) = @_;
@@ -195,6 +196,13 @@ sub _read
 	if ($proxy->{mode} eq 'swallow' || $pair->{lost})
 	{
 		$pair->{lost} = 1;
+		return;
+	}
+	if ($proxy->{lose_at} && $side eq 'server' && $bytes =~ $proxy->{lose_at})
+	{
+		_reset(delete $other->{socket});
+		$pair->{lost} = 1;
+		delete $proxy->{lose_at};
 		return;
 	}
 	$bytes = $proxy->{edit}->($bytes) if $proxy->{edit} && $side eq 'server';

@@ -18,6 +18,8 @@ my @node = ("$ENV{NEWER_NODE_BIN}/node", '--experimental-strip-types');
 
 check_contract(
 	clients => [qw(pg postgres kysely drizzle typeorm prisma)],
+	pooled_clients => [qw(postgres kysely drizzle typeorm prisma)],
+	joining_clients => [qw(pg drizzle)],
 	needs_version => '2.0.0',
 	command => [ @node, "$library/test/contract/program.ts" ],
 	released_commands => { newest_release() => [ @node, "$library/release/test/contract/program.ts" ] });

@@ -19,6 +19,7 @@ export interface Setup {
 	listen?: number | false
 	batchSize?: number
 	lenient?: boolean
+	untraced?: boolean
 	traceDriver?: boolean
 	hooks?: boolean
 	parcels?: boolean

@@ -33,7 +33,8 @@ const { connect } = (await import(`./${setup.client}.ts`)) as { connect: (setup:
 const client = await connect(setup)
 const listenWith = typeof setup.listen === 'number' ? await directAdapter(setup.listen) : setup.listen
 const hooks = setup.hooks ? [outerHook, innerHook] : undefined
-const outbox = new library.Outbox(client.adapter, { ...logging, openTelemetry, listenWith, hooks })
+const telemetry = setup.untraced ? {} : { openTelemetry }
+const outbox = new library.Outbox(client.adapter, { ...logging, ...telemetry, listenWith, hooks })
 
 /** What the step "request" leaves to a timer that is older than the worker. */
 const requests: (() => void)[] = []
