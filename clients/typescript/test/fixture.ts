@@ -151,6 +151,18 @@ export class Fixture {
 		return this.client.adapter.query(tx, statement, [])
 	}
 
+	/** Returns the value of a query in so many transactions at once. PgBouncer has no more than three sessions. */
+	async inEachSession(statement: string, count = 3): Promise<unknown[]> {
+		const values: unknown[] = []
+
+		await this.client.transaction(async tx => {
+			const [row] = await this.send(tx, statement)
+
+			values.push(Object.values(row!)[0], ...(count > 1 ? await this.inEachSession(statement, count - 1) : []))
+		})
+		return values
+	}
+
 	readonly effects = () =>
 		this.sql(`SELECT split_part(name, ' ', 2) FROM effects WHERE name LIKE $1 || ' %' ORDER BY n`, this.queue)
 

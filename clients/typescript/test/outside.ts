@@ -23,6 +23,9 @@ type Schedule = <Result>(job: () => Promise<Result>) => Promise<Result>
 
 const REFUSED = /written outside its transaction.*outsideTransaction\(\)/
 const insert = (f: Fixture, name: string) => `INSERT INTO effects (name) VALUES ('${f.queue} ${name}')`
+const lastingSetting = (f: Fixture) => `SELECT set_config('app.${f.queue}', 'north', false)`
+const settingOfSessions = (f: Fixture) =>
+	f.inEachSession(`SELECT coalesce(current_setting('app.${f.queue}', true), '') AS setting`)
 
 /** Drains one message, whose handler does the work, and then records the message. */
 async function drain<Root>(f: Fixture, work: Work<Root>): Promise<void> {
@@ -49,18 +52,6 @@ async function passes<Root>(t: TestContext, connect: Connect, effects: string[],
 
 	await drain(f, work)
 	assert.deepEqual(await f.effects(), [...effects, 'a/placed'])
-}
-
-/** Reads the test's setting in so many transactions at once. PgBouncer has no more than three sessions. */
-async function settingOfSessions(f: Fixture, count = 3): Promise<unknown[]> {
-	const values: unknown[] = []
-
-	await f.client.transaction(async tx => {
-		const [row] = await f.send(tx, `SELECT coalesce(current_setting('app.${f.queue}', true), '') AS v`)
-
-		values.push(...Object.values(row!) as unknown[], ...(count > 1 ? await settingOfSessions(f, count - 1) : []))
-	})
-	return values
 }
 
 function ofEachClient(connect: Connect) {
@@ -118,7 +109,7 @@ function ofEachClient(connect: Connect) {
 			const f = await Fixture.begin(t, kitUrl, connect, { url: url! })
 
 			// An adapter refuses the statement, or closes its connection.
-			await drain(f, (_, root) => f.send(root, `SELECT set_config('app.${f.queue}', 'north', false)`)).catch(() => {})
+			await drain(f, (_, root) => f.send(root, lastingSetting(f))).catch(() => {})
 			assert.match(String(await f.stored('last_error')), /^$|would outlast/)
 			assert.deepEqual(await settingOfSessions(f), ['', '', ''])
 		})
@@ -237,8 +228,9 @@ function inLimiter(connect: Connect) {
 		const f = await Fixture.begin(t, extensionUrl, connect)
 		const job = () => f.client.transaction(tx => f.outbox.enqueue(tx, f.event('r/placed')))
 		let refusal: unknown
+		const request = (schedule: Schedule) => schedule(job).catch((error: unknown) => (refusal = error))
 
-		await assert.rejects(drain(f, () => shareLimiter(schedule => schedule(job).catch(error => (refusal = error)))))
+		await assert.rejects(drain(f, () => shareLimiter(request)))
 		assert.match(inspect(refusal), /AsyncResource\.bind/)
 		f.work({ placed: f.record })
 		await until(f.effects, ['a/placed#2'])
@@ -269,8 +261,9 @@ function ofMeantWork() {
 
 	it('refuses a query that meant work returns after a function', async t => {
 		const { client } = await Fixture.begin(t, extensionUrl, clients.kysely)
+		const meant = outsideTransaction(() => [() => {}, client.build!(client.root, 'unrun')])
 
-		await assert.rejects(outsideTransaction(() => [() => {}, client.build!(client.root, 'x')]), /a query that nothing/)
+		await assert.rejects(meant, /a query that nothing runs/)
 	})
 }
 
@@ -323,12 +316,11 @@ function ofPg() {
 
 	it('pg: refuses a setting in a cursor behind PgBouncer', { skip: !pooledUrl }, async t => {
 		const f = await Fixture.begin(t, kitUrl, clients.pg, { url: pooledUrl! })
-		const setting = `SELECT set_config('app.${f.queue}', 'north', false)`
 
 		await assert.rejects(drain<pg.Pool>(f, async (_, pool) => {
 			const client = await pool.connect()
 
-			await once(client.query(new pg.Query(setting)), 'end').catch(() => {})
+			await once(client.query(new pg.Query(lastingSetting(f))), 'end').catch(() => {})
 			client.release()
 		}), /would outlast/)
 		assert.deepEqual(await settingOfSessions(f), ['', '', ''])

@@ -1,8 +1,7 @@
 // Lets a handler only read through a pool of node-postgres. Kysely, Drizzle and TypeORM take their connections there.
-import { valueOf } from '../../core/sql.js'
 import { leavesSetting } from '../../driver/leftovers.js'
 import { apart, handlerOn, hasContext, type RunningHandler } from '../../executor/outside.js'
-import { destroy, textOf, type PgClient } from '../pg/pool.js'
+import { destroy, isDirect, textOf, type PgClient } from '../pg/pool.js'
 import { ReadOnlyConnection, type Statement } from './read-only.js'
 
 type Release = (error?: unknown) => void
@@ -76,10 +75,7 @@ class Loan {
 	 * that also hits the set-up of Kysely's onCreateConnection().
 	 */
 	private async admitSetting(handler: RunningHandler, text: string): Promise<void> {
-		const { rows } = (await this.send('SELECT pg_backend_pid()::text')) as { rows: object[] }
-
-		// A pooler gives its clients process ids of its own.
-		if (valueOf(rows[0]) !== String(this.client.processID)) handler.checkSettings(text)
+		if (!(await isDirect({ query: this.send, processID: this.client.processID }))) handler.checkSettings(text)
 		this.hasSetting = true
 	}
 

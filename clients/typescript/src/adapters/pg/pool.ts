@@ -1,4 +1,5 @@
 // What the adapters need from a pool of connections.
+import { valueOf } from '../../core/sql.js'
 
 /** The part of a `pg.Pool` that reports lost connections. */
 export interface PoolEvents {
@@ -46,6 +47,15 @@ export function destroy(client: PgClient): true {
 	void client.end()
 	client.connection?.stream?.destroy()
 	return true
+}
+
+/** Returns true if the client surely has a session of its own. A pooler gives its clients process ids of its own. */
+export async function isDirect(client: { query(text: string): unknown; processID?: unknown }): Promise<boolean> {
+	// The native client lacks the id.
+	if (typeof client.processID !== 'number') return false
+	const { rows } = (await client.query('SELECT pg_backend_pid()::text')) as { rows: object[] }
+
+	return valueOf(rows[0]) === String(client.processID)
 }
 
 /** Returns the SQL of the first argument of query(). */
