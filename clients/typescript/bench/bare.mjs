@@ -1,5 +1,5 @@
-// node bare.mjs QUEUE: handles a queue until it is killed, with only the statements of docs/library-authors.md.
-// It has no deadlines, no guards and no pool checkouts, and an error ends it. So no library can have a lower latency.
+// node bare.mjs QUEUE: handles a queue until it is killed, with the round trips of docs/library-authors.md.
+// It has no deadlines, guards, polls or pool checkouts, and an error ends it. Its latency is the floor for a library.
 import { applyEffect, openPool } from './common.mjs'
 
 const LISTEN_EVERY_MS = 10_000

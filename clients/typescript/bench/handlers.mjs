@@ -1,5 +1,5 @@
 // node handlers.mjs QUEUE KIND SIZE [VERSION]: handles a queue until it is killed. VERSION is tree or release.
-// The kinds are queue, released and batches, as effects.sh describes them, and hooked, which has an empty hook.
+// The kinds are queue, released and batches, as effects.sh describes them, hooked, which has an empty hook, and bare.
 // A SIZE of 0 leaves the worker's options at their defaults, and tolerates warnings.
 import { Outbox } from 'pg-outbox-client-released'
 import { pgAdapter } from 'pg-outbox-client-released/pg'
@@ -13,7 +13,9 @@ const options = {}
 if (kind === 'hooked') options.hooks = [(_events, _tx, next) => next()]
 if (size === 0) options.logger = { warn: () => {}, error: console.error }
 
-if (kind === 'batches') {
+if (kind === 'bare') {
+	await import('./bare.mjs')
+} else if (kind === 'batches') {
 	const handle = (messages, db) => applyEffects(db, messages.map(message => message.payload))
 	const outbox = openOutbox(openPool(8), library, options)
 

@@ -4,11 +4,13 @@
 # shellcheck source=clients/typescript/bench/queues.sh
 . "$WORK/src/clients/typescript/bench/queues.sh"
 
+# run_queues_latency [KIND]: the kind is that of start_consumer.
+# shellcheck disable=SC2120
 run_queues_latency() {
 	local site
 	install_handlers
 	start_tree
-	go_live tree queue "$CONCURRENCY"
+	go_live tree "${1:-queue}" "$CONCURRENCY"
 	go_live_with_graphile
 	rounds=$few_rounds each_round latency_round tree graphile
 	for site in tree graphile; do

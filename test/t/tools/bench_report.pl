@@ -19,8 +19,8 @@ my @files = map { s{^\Q$checkout\E/}{}r } glob("$checkout/{bench/sections,client
 # This is a new client's section.
 push @files, 'clients/zig/bench/zig-queues.sh';
 my @sections = map { basename($_, '.sh') } @files;
-my %has_place = map { $_ => 1 } qw(queues queues-single queues-latency queues-batches queues-shared python-rates
-  python-shared);
+my %has_place = map { $_ => 1 } qw(queues queues-single queues-latency queues-floor queues-batches queues-shared
+  python-rates python-shared);
 my @of_clients = grep { !$has_place{$_} } map { m{^clients/.*/(.*)\.sh$} } @files;
 my @on_page = (qw(peers peers-replicas peers-load drain replicas latency enqueue writers subscribe queues capture
 	bridge bridge-capture bridge-queues replay depth dotnet dotnet-queues), @of_clients);
