@@ -3655,28 +3655,37 @@ BEGIN
 END $$;
 CREATE FUNCTION outbox.store_lone_message(
     queue integer, subscription integer, inbox text, m outbox.message, nats_time timestamptz)
-RETURNS integer LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+RETURNS integer LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 #variable_conflict use_variable
 DECLARE
     order_key bigint := outbox.order_key(queue, m);
     moment timestamptz;
+    stored integer;
 BEGIN
-    IF EXISTS (SELECT FROM outbox.queued_message o WHERE o.order_key = order_key)
+    UPDATE outbox.queue_room r SET room = r.room - 1 WHERE r.queue = queue AND r.room > 0;
+    IF NOT FOUND THEN
+        RETURN NULL;
+    ELSIF EXISTS (SELECT FROM outbox.queued_message o WHERE o.order_key = order_key)
         OR EXISTS (SELECT FROM outbox.queued_message o WHERE o.queue = queue AND o.event_id = m.event_id)
     THEN
-        RETURN NULL;
+        stored := NULL;
     ELSIF NOT outbox.inbox_accept(inbox, m.event_id) THEN
-        RETURN 0;
+        stored := 0;
+    ELSE
+        moment := clock_timestamp();
+        INSERT INTO outbox.queued_message (
+            id, order_key, taken_at, stored_at, due_at, event_id, queue, subscription, message)
+        VALUES (nextval('outbox.parked_message_id_seq'), order_key, moment - greatest(nats_time - m.published_at, '0'),
+                moment, moment, m.event_id, queue, subscription, m);
+        RETURN 1;
     END IF;
-    moment := clock_timestamp();
-    INSERT INTO outbox.queued_message (
-        id, order_key, taken_at, stored_at, due_at, event_id, queue, subscription, message)
-    VALUES (nextval('outbox.parked_message_id_seq'), order_key, moment - greatest(nats_time - m.published_at, '0'),
-            moment, moment, m.event_id, queue, subscription, m);
-    RETURN 1;
+    UPDATE outbox.queue_room r SET room = r.room + 1 WHERE r.queue = queue;
+    RETURN stored;
 END $$;
 COMMENT ON FUNCTION outbox.store_lone_message IS
-'part of outbox.fill_queue(): does its work for one message; null if the queue holds that event or its aggregate';
+'does the work of outbox.room_in_queue() and outbox.fill_queue() for one message. It returns null and leaves that work
+to them if the queue holds that event or its aggregate, or if its room is used up';
 CREATE OR REPLACE FUNCTION outbox.fill_queue(subscription integer, messages outbox.message[], nats_time timestamptz)
 RETURNS integer LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
 SET plan_cache_mode = force_generic_plan SET jit = off
@@ -3693,17 +3702,18 @@ BEGIN
     FROM outbox.subscription s JOIN outbox.queue q ON q.name = s.durable WHERE s.id = subscription;
     IF cardinality(messages) = 1 THEN
         stored := outbox.store_lone_message(queue, subscription, inbox, messages[1], nats_time);
+        IF stored IS NOT NULL THEN
+            RETURN stored;
+        END IF;
     END IF;
-    IF stored IS NULL THEN
-        is_new := outbox.inbox_accept_many(inbox, ARRAY(SELECT u.event_id FROM unnest(messages) u));
-        -- The inbox may have forgotten an event that is still stored.
-        new_messages := ARRAY(
-            SELECT u.m FROM (SELECT unnest(messages) AS m, unnest(is_new) AS is_new) u
-            WHERE u.is_new AND NOT EXISTS (
-                SELECT FROM outbox.queued_message o WHERE o.queue = queue AND o.event_id = (u.m).event_id OFFSET 0));
-        PERFORM outbox.store_messages(queue, subscription, new_messages, nats_time);
-        stored := cardinality(new_messages);
-    END IF;
+    is_new := outbox.inbox_accept_many(inbox, ARRAY(SELECT u.event_id FROM unnest(messages) u));
+    -- The inbox may have forgotten an event that is still stored.
+    new_messages := ARRAY(
+        SELECT u.m FROM (SELECT unnest(messages) AS m, unnest(is_new) AS is_new) u
+        WHERE u.is_new AND NOT EXISTS (
+            SELECT FROM outbox.queued_message o WHERE o.queue = queue AND o.event_id = (u.m).event_id OFFSET 0));
+    PERFORM outbox.store_messages(queue, subscription, new_messages, nats_time);
+    stored := cardinality(new_messages);
     UPDATE outbox.queue_room r SET room = r.room - stored WHERE r.queue = queue;
     RETURN stored;
 END $$;

@@ -71,6 +71,7 @@ typedef struct Consumer
 	int			id;
 	int			revision;
 	OutboxSubscriptionKind kind;
+	int queue_id; /* if it fills a queue of this database */
 	char	   *name;			/* in messages */
 	char	   *inbox_name;		/* which other subscriptions may share */
 	char	   *stream;

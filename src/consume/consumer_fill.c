@@ -77,16 +77,40 @@ gather(Consumer *consumer, ConsumerTry *try, int64 room)
 	return messages;
 }
 
-/* Leaves try->done at 0 if the queue is full. */
+/* Takes the short path for the only message in memory. Returns false, with nothing done, if it needs that of a batch. */
+static bool
+store_lone_message(Consumer *consumer, ConsumerTry *try)
+{
+	static SPIPlanPtr plan = NULL;
+	QueuedMessage *lone = consumer->queue.head;
+	Oid types[5] = {INT4OID, INT4OID, TEXTOID, consumer->message_type, TIMESTAMPTZOID};
+	Datum values[5] = {Int32GetDatum(consumer->queue_id), Int32GetDatum(consumer->id), CStringGetTextDatum(consumer->inbox_name)};
+
+	if (lone->next != NULL || outbox_consumer_skips(consumer, lone->message))
+		return false;
+	values[3] = outbox_consumer_message(consumer, lone);
+	values[4] = TimestampTzGetDatum(outbox_consumer_nats_time(consumer));
+	outbox_consumer_run_own(&plan, "SELECT outbox.store_lone_message($1, $2, $3, $4, $5)", 5, types, values);
+	if (outbox_spi_is_null(0, 1))
+		return false;
+	consumer_queue_assume_done(lone);
+	try->done = 1;
+	try->tally.duplicates = 1 - DatumGetInt32(outbox_spi_value(0, 1));
+	return true;
+}
+
+/* Leaves try->done at 0 if the queue is full. A stored message is not applied yet: outbox.take() counts it. */
 static void
 store_batch(Consumer *consumer, ConsumerTry *try)
 {
-	ArrayBuildState *messages = gather(consumer, try, find_room(consumer));
+	if (!store_lone_message(consumer, try))
+	{
+		ArrayBuildState *messages = gather(consumer, try, find_room(consumer));
 
-	if (try->done == 0)
-		return;
-	/* A stored message is not applied yet: outbox.take() counts it. */
-	try->tally.duplicates = messages->nelems - store(consumer, messages);
+		if (try->done == 0)
+			return;
+		try->tally.duplicates = messages->nelems - store(consumer, messages);
+	}
 	outbox_consumer_record_position(consumer);
 	outbox_consumer_skip_flush();
 	try->acknowledges_later = true;

@@ -303,6 +303,7 @@ read_subscription(Consumer *consumer)
 	consumer->handler = text_column(4);
 	consumer->name = text_column(5);
 	consumer->inbox_name = text_column(12);
+	consumer->queue_id = DatumGetInt32(outbox_spi_value(0, 15));
 	consumer->skip_markers = DatumGetBool(outbox_spi_value(0, 13));
 	consumer->ordered = DatumGetBool(outbox_spi_value(0, 6));
 	consumer->policy.blocks = DatumGetBool(outbox_spi_value(0, 14));
@@ -351,7 +352,8 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 	outbox_consumer_begin(consumer, false);
 	outbox_consumer_run_own(&row_plan, "SELECT s.stream, s.durable, s.subject, coalesce(s.handler, ''), s.stream || '/' || s.durable, s.ordered, s.max_attempts,"
 									   " (pg_catalog.extract('epoch', s.ack_wait) * 1000)::integer, s.batch_size, 'outbox.message'::pg_catalog.regtype::oid,"
-									   " s.from_time, outbox.inbox_of(s), s.skip_markers, s.poison_policy = 'block'"
+									   " s.from_time, outbox.inbox_of(s), s.skip_markers, s.poison_policy = 'block',"
+									   " coalesce(outbox.queue_of(ARRAY[s.id]), 0)"
 									   " FROM outbox.subscription s WHERE s.id = $1 AND s.revision = $2 AND NOT s.paused",
 							2, types, values);
 	leave_unless(SPI_processed > 0, "its subscription has changed");
