@@ -12,7 +12,7 @@ use Test::More;
 
 my $nats = OutboxNats->start;
 my $primary = queue_server(nats => $nats, allows_streaming => 1,
-	extra => "client_min_messages = error\noutbox.retry_max_delay = 300ms");
+	extra => "client_min_messages = error\noutbox.retry_max_delay = 300ms\nshared_buffers = 32MB");
 my $standby = OutboxCluster->new('standby');
 my @streams = with_kit() ? qw(QUEUED) : qw(QUEUED HANDLED);
 my $sent = 0;
@@ -120,16 +120,39 @@ is(drain(), 'a/1 a/2 a/3 a/4', 'its queue has each message once');
 is(sql(q{SELECT string_agg(name, ' ' ORDER BY n) FROM handled}), '1 2 3 4', 'and so has its handler') if !with_kit();
 is(sql('SELECT sum(missed), sum(doubts) FROM outbox.subscriptions'), '0|0', 'none is missed or in doubt');
 
+# Returns the process id of the WAL writer, which now stands still. Only a sleeping one holds no lock.
+sub stop_wal_writer
+{
+	my $writer = sql(q{SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'});
+
+	kill('STOP', $writer);
+	return $writer if sql("SELECT lower(wait_event) = 'walwritermain' FROM pg_stat_activity WHERE pid = $writer") eq 't';
+	kill('CONT', $writer);
+	return;
+}
+
 # The worker wakes the handlers between its commit and its flush. Here it ends there, and the next one acknowledges.
+# Nothing else may flush the message: neither that worker's first commit, which a trigger holds up, nor the WAL writer,
+# a checkpoint or a lack of buffers.
 if (!with_kit())
 {
+	my $writer;
+
 	@streams = ('QUEUED');
-	sql(q{ALTER SYSTEM SET wal_writer_delay = '10s'; SELECT pg_reload_conf();
-		CREATE OR REPLACE FUNCTION outbox.wake_queue(queue text) RETURNS void
-		LANGUAGE sql AS 'SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(60)'});
+	sql(<<'SQL');
+SELECT outbox.unsubscribe('HANDLED', 'handler');
+CREATE OR REPLACE FUNCTION outbox.wake_queue(queue text) RETURNS void
+	LANGUAGE sql AS 'SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(60)';
+CREATE FUNCTION stall() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(600); RETURN NEW; END';
+CREATE TRIGGER stall BEFORE UPDATE ON outbox.subscription_position FOR EACH ROW WHEN (OLD.stream_sequence = 5)
+	EXECUTE FUNCTION stall();
+CHECKPOINT;
+SQL
+	wait_until(60, sub { $writer = stop_wal_writer() }) or die 'the WAL writer does not sleep';
 	send_event();
 	ok(wait_until(60, sub { all_keep(0) }), 'a message is acknowledged although its worker has ended before its flush');
-	$standby->stop('immediate');
+	kill('KILL', $writer);
+	$standby->stop('immediate', fail_ok => 1);
 	$standby->start;
 	is(drain(), 'a/1 a/2 a/3 a/4 a/5', 'and it outlasts a crash');
 }
