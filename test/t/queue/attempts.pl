@@ -187,6 +187,17 @@ sub check_begin
 	send_groups($control, [ $RECEIVE =~ s/receive/receive_many/r, 'billing', 100, '1 hour' ]);
 	is(state_of($slot, beginning('a/1 b/1 a/2'), [$COMMIT]), 'ok', 'an attempt can take a batch');
 	is(messages('attempts'), '', 'all of which is settled');
+
+	received();
+	put(qw(a/1 a/2 a/3));
+	is(state_of($slot, [q{BEGIN; SELECT outbox.begin_attempt('billing', ARRAY[event_id], 1)
+		FROM outbox.receive('billing')}]), '25000', 'Begin refuses the transaction of Receive');
+	send_groups($slot, ['ROLLBACK'], [ $RECEIVE =~ s/receive/receive_many/r, 'billing', 2, '1 hour' ]);
+	is(state_of($slot, beginning('a/2')), 'OBQ01', 'a later message of a batch cannot overtake');
+	send_groups($slot, ['ROLLBACK'], beginning('a/1'), [$COMMIT]);
+	is(receive(), '', 'it keeps its lease when the first one is settled alone');
+	is(state_of($slot, beginning('a/2'), [$COMMIT]), 'ok', 'and can then begin');
+	is(receive(), 'a/3', 'after which the next one is due');
 	return;
 }
 
