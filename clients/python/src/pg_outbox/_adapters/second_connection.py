@@ -53,8 +53,11 @@ def attempt_forbidding(driver_connection: object) -> Attempt | None:
         return None
     if transaction.driver.connection is not driver_connection:
         return None if is_outside.get() else attempt
+    if attempt.error is not None or not means_outside.get():
+        # A failed attempt's connection can serve the next, and its seal refuses each statement anyway.
+        return None
     # In a test of SQLAlchemy, a second session can have the same connection.
-    return attempt if means_outside.get() and (transaction.is_owned or transaction.ambient) else None
+    return attempt if transaction.is_owned or transaction.ambient else None
 
 
 def refusal(advice: str) -> str:
