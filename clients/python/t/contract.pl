@@ -20,6 +20,7 @@ my @released_command = ('env', "PYTHONPATH=$ENV{OUTBOX_RELEASES}/$release/client
 check_contract(
 	clients => [qw(psycopg psycopg_async asyncpg sqlalchemy sqlalchemy_async django)],
 	pooled_clients => [qw(psycopg_async asyncpg sqlalchemy sqlalchemy_async django)],
+	joining_clients => [qw(psycopg psycopg_async asyncpg)],
 	batch_lease_seconds => 60,
 	needs_version => '2.0.0',
 	command => \@command,
