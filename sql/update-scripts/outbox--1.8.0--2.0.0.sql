@@ -3538,28 +3538,6 @@ BEGIN
         RETURN NEXT m;
     END LOOP;
 END $$;
-CREATE FUNCTION outbox.enter_queue(caller oid, role name, queue integer) RETURNS boolean LANGUAGE sql VOLATILE
-RETURN CASE WHEN outbox.may_handle(caller, role)
-                 AND pg_catalog.current_setting('outbox_receive.called', true) IS DISTINCT FROM 'on'
-            THEN pg_catalog.pg_advisory_xact_lock_shared(outbox.queue_lock_key(queue)) IS NOT NULL END;
-COMMENT ON FUNCTION outbox.enter_queue IS
-'part of outbox.take(): gets the lock that a queue''s handlers share; null if the caller may take no message now';
-CREATE FUNCTION outbox.refuse_take(caller oid, queue text, event_id uuid) RETURNS void
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    PERFORM outbox.own_queue(caller, queue);
-    IF event_id IS NULL THEN
-        RAISE null_value_not_allowed USING MESSAGE = 'event_id must not be null';
-    ELSIF current_setting('outbox_receive.called', true) = 'on' THEN
-        RAISE invalid_transaction_state
-            USING MESSAGE = 'outbox.take() cannot run in the transaction of outbox.receive()',
-            DETAIL = 'A rollback would undo the count of attempts.', HINT = 'Commit after outbox.receive().';
-    END IF;
-    RAISE SQLSTATE 'OBQ01' USING MESSAGE = format('event %s cannot be taken from queue "%s"', event_id, queue),
-        DETAIL = 'It is already handled, parked or removed, or it was not received.',
-        HINT = 'Roll back, and go on with the next message.';
-END $$;
-COMMENT ON FUNCTION outbox.refuse_take IS 'part of outbox.take(): fails with the reason why a message was not found';
 CREATE OR REPLACE FUNCTION outbox.take_for(caller oid, queue text, event_id uuid) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
 SET plan_cache_mode = force_generic_plan SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off AS $$
@@ -3571,19 +3549,34 @@ BEGIN
     -- The subquery runs first, so the queue is locked before the message.
     DELETE FROM outbox.queued_message m
     WHERE m.event_id = event_id AND m.leased AND NOT m.behind AND m.queue = (
-        SELECT q.id FROM outbox.queue q WHERE q.name = queue COLLATE "C" AND outbox.enter_queue(caller, q.role, q.id))
-    RETURNING m.order_key, m.id, m.attempts, m.due_at, outbox.count_for_queue(m.subscription, 'applied')
+        SELECT q.id FROM outbox.queue q
+        WHERE q.name = queue COLLATE "C"
+          AND CASE WHEN outbox.may_handle(caller, q.role)
+                        AND current_setting('outbox_receive.called', true) IS DISTINCT FROM 'on'
+                   THEN pg_advisory_xact_lock_shared(outbox.queue_lock_key(q.id)) IS NOT NULL END)
+    RETURNING m.order_key, m.id, CASE WHEN m.attempts = 1 THEN m.due_at END AS lease_end,
+              outbox.count_for_queue(m.subscription, 'applied')
     INTO taken;
     IF NOT FOUND THEN
-        PERFORM outbox.refuse_take(caller, queue, event_id);
+        PERFORM outbox.own_queue(caller, queue);
+        IF event_id IS NULL THEN
+            RAISE null_value_not_allowed USING MESSAGE = 'event_id must not be null';
+        ELSIF current_setting('outbox_receive.called', true) = 'on' THEN
+            RAISE invalid_transaction_state
+                USING MESSAGE = 'outbox.take() cannot run in the transaction of outbox.receive()',
+                DETAIL = 'A rollback would undo the count of attempts.', HINT = 'Commit after outbox.receive().';
+        END IF;
+        RAISE SQLSTATE 'OBQ01' USING MESSAGE = format('event %s cannot be taken from queue "%s"', event_id, queue),
+            DETAIL = 'It is already handled, parked or removed, or it was not received.',
+            HINT = 'Roll back, and go on with the next message.';
     END IF;
     -- This is a statement of its own, because the DELETE may have waited since it took its snapshot.
     SELECT m.id INTO successor FROM outbox.queued_message m WHERE m.order_key = taken.order_key AND m.id > taken.id
     ORDER BY m.id LIMIT 1;
     IF FOUND THEN
         UPDATE outbox.queued_message m
-        SET behind = false, leased = m.leased AND taken.attempts = 1,
-            due_at = greatest(clock_timestamp(), CASE WHEN m.leased AND taken.attempts = 1 THEN taken.due_at END)
+        SET behind = false, leased = m.leased AND taken.lease_end IS NOT NULL,
+            due_at = greatest(clock_timestamp(), CASE WHEN m.leased THEN taken.lease_end END)
         WHERE m.order_key = taken.order_key AND m.id = successor;
     END IF;
 END $$;
@@ -3769,39 +3762,19 @@ BEGIN
         HINT = 'Let the handler return. Whoever has called outbox.begin_attempt() runs CLOSE outbox_seal, and commits.';
 END $$;
 COMMENT ON FUNCTION outbox.refuse_commit IS 'part of outbox.begin_attempt(): the query of its seal, which always fails';
-CREATE FUNCTION outbox.begin_attempt_for(
-    caller oid, queue text, event_ids uuid[], attempt_key bigint, traceparent text, seal boolean)
-RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s'
-SET plan_cache_mode = force_generic_plan SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off AS $$
-#variable_conflict use_variable
+CREATE FUNCTION outbox.begin_attempt(
+    queue text, event_ids uuid[], attempt_key bigint, traceparent text DEFAULT NULL, seal boolean DEFAULT true)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s' AS $$
 DECLARE
-    taken record;
-    successor bigint;
     ignored boolean;
 BEGIN
     IF pg_try_advisory_xact_lock(outbox.attempt_lock_key(attempt_key)) IS NOT TRUE THEN
         RAISE invalid_parameter_value USING MESSAGE = 'attempt_key is null, or another attempt has it',
             HINT = 'Choose 64 random bits for each attempt.';
     ELSIF cardinality(event_ids) = 1 AND event_ids[1] IS NOT NULL THEN
-        DELETE FROM outbox.queued_message m
-        WHERE m.event_id = event_ids[1] AND m.leased AND NOT m.behind AND m.queue = (
-            SELECT q.id FROM outbox.queue q
-            WHERE q.name = queue COLLATE "C" AND outbox.enter_queue(caller, q.role, q.id))
-        RETURNING m.order_key, m.id, m.attempts, m.due_at, outbox.count_for_queue(m.subscription, 'applied')
-        INTO taken;
-        IF NOT FOUND THEN
-            PERFORM outbox.refuse_take(caller, queue, event_ids[1]);
-        END IF;
-        SELECT m.id INTO successor FROM outbox.queued_message m WHERE m.order_key = taken.order_key AND m.id > taken.id
-        ORDER BY m.id LIMIT 1;
-        IF FOUND THEN
-            UPDATE outbox.queued_message m
-            SET behind = false, leased = m.leased AND taken.attempts = 1,
-                due_at = greatest(clock_timestamp(), CASE WHEN m.leased AND taken.attempts = 1 THEN taken.due_at END)
-            WHERE m.order_key = taken.order_key AND m.id = successor;
-        END IF;
+        ignored := outbox.take(queue, event_ids[1]) IS NULL;
     ELSE
-        PERFORM outbox.take_many_for(caller, queue, event_ids);
+        PERFORM outbox.take_many(queue, event_ids);
     END IF;
     IF traceparent IS NOT NULL THEN
         IF traceparent COLLATE "C" ~ '^00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}$'
@@ -3814,10 +3787,6 @@ BEGIN
         EXECUTE 'DECLARE outbox_seal CURSOR WITH HOLD FOR SELECT outbox.refuse_commit()';
     END IF;
 END $$;
-COMMENT ON FUNCTION outbox.begin_attempt_for IS 'what outbox.begin_attempt() does, for a caller whose rights it checks';
-CREATE FUNCTION outbox.begin_attempt(
-    queue text, event_ids uuid[], attempt_key bigint, traceparent text DEFAULT NULL, seal boolean DEFAULT true)
-RETURNS void LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.begin_attempt IS
 'takes received messages, marks the transaction with a key, and seals it against a COMMIT of the handler. Call it first
 in the transaction that does the work. It waits at most a second for a lock';

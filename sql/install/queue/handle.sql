@@ -274,32 +274,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.receive_for IS 'what outbox.receive() does, for a caller whose rights it checks';
 
-CREATE FUNCTION outbox.enter_queue(caller oid, role name, queue integer) RETURNS boolean LANGUAGE sql VOLATILE
-RETURN CASE WHEN outbox.may_handle(caller, role)
-                 AND pg_catalog.current_setting('outbox_receive.called', true) IS DISTINCT FROM 'on'
-            THEN pg_catalog.pg_advisory_xact_lock_shared(outbox.queue_lock_key(queue)) IS NOT NULL END;
-COMMENT ON FUNCTION outbox.enter_queue IS
-'part of outbox.take(): gets the lock that a queue''s handlers share; null if the caller may take no message now';
-
-CREATE FUNCTION outbox.refuse_take(caller oid, queue text, event_id uuid) RETURNS void
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    PERFORM outbox.own_queue(caller, queue);
-    IF event_id IS NULL THEN
-        RAISE null_value_not_allowed USING MESSAGE = 'event_id must not be null';
-    ELSIF current_setting('outbox_receive.called', true) = 'on' THEN
-        RAISE invalid_transaction_state
-            USING MESSAGE = 'outbox.take() cannot run in the transaction of outbox.receive()',
-            DETAIL = 'A rollback would undo the count of attempts.', HINT = 'Commit after outbox.receive().';
-    END IF;
-    RAISE SQLSTATE 'OBQ01' USING MESSAGE = format('event %s cannot be taken from queue "%s"', event_id, queue),
-        DETAIL = 'It is already handled, parked or removed, or it was not received.',
-        HINT = 'Roll back, and go on with the next message.';
-END $$;
-COMMENT ON FUNCTION outbox.refuse_take IS 'part of outbox.take(): fails with the reason why a message was not found';
-
 -- It fails instead of returning false, so that no caller can overlook it and commit a second effect.
--- begin_attempt_for() has the same statements.
 CREATE FUNCTION outbox.take_for(caller oid, queue text, event_id uuid) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
 SET plan_cache_mode = force_generic_plan SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off AS $$
@@ -311,19 +286,34 @@ BEGIN
     -- The subquery runs first, so the queue is locked before the message.
     DELETE FROM outbox.queued_message m
     WHERE m.event_id = event_id AND m.leased AND NOT m.behind AND m.queue = (
-        SELECT q.id FROM outbox.queue q WHERE q.name = queue COLLATE "C" AND outbox.enter_queue(caller, q.role, q.id))
-    RETURNING m.order_key, m.id, m.attempts, m.due_at, outbox.count_for_queue(m.subscription, 'applied')
+        SELECT q.id FROM outbox.queue q
+        WHERE q.name = queue COLLATE "C"
+          AND CASE WHEN outbox.may_handle(caller, q.role)
+                        AND current_setting('outbox_receive.called', true) IS DISTINCT FROM 'on'
+                   THEN pg_advisory_xact_lock_shared(outbox.queue_lock_key(q.id)) IS NOT NULL END)
+    RETURNING m.order_key, m.id, CASE WHEN m.attempts = 1 THEN m.due_at END AS lease_end,
+              outbox.count_for_queue(m.subscription, 'applied')
     INTO taken;
     IF NOT FOUND THEN
-        PERFORM outbox.refuse_take(caller, queue, event_id);
+        PERFORM outbox.own_queue(caller, queue);
+        IF event_id IS NULL THEN
+            RAISE null_value_not_allowed USING MESSAGE = 'event_id must not be null';
+        ELSIF current_setting('outbox_receive.called', true) = 'on' THEN
+            RAISE invalid_transaction_state
+                USING MESSAGE = 'outbox.take() cannot run in the transaction of outbox.receive()',
+                DETAIL = 'A rollback would undo the count of attempts.', HINT = 'Commit after outbox.receive().';
+        END IF;
+        RAISE SQLSTATE 'OBQ01' USING MESSAGE = format('event %s cannot be taken from queue "%s"', event_id, queue),
+            DETAIL = 'It is already handled, parked or removed, or it was not received.',
+            HINT = 'Roll back, and go on with the next message.';
     END IF;
     -- This is a statement of its own, because the DELETE may have waited since it took its snapshot.
     SELECT m.id INTO successor FROM outbox.queued_message m WHERE m.order_key = taken.order_key AND m.id > taken.id
     ORDER BY m.id LIMIT 1;
     IF FOUND THEN
         UPDATE outbox.queued_message m
-        SET behind = false, leased = m.leased AND taken.attempts = 1,
-            due_at = greatest(clock_timestamp(), CASE WHEN m.leased AND taken.attempts = 1 THEN taken.due_at END)
+        SET behind = false, leased = m.leased AND taken.lease_end IS NOT NULL,
+            due_at = greatest(clock_timestamp(), CASE WHEN m.leased THEN taken.lease_end END)
         WHERE m.order_key = taken.order_key AND m.id = successor;
     END IF;
 END $$;

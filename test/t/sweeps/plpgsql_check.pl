@@ -19,7 +19,7 @@ my @ACCEPTED = (
 	# Released functions have an argument of this name.
 	qr/: warning: name of parameter "table" is reserved keyword/,
 	# Handlers call these for each message, and an assignment is much cheaper than PERFORM.
-	qr/^(?:receive_for|begin_attempt|begin_attempt_for|take), .*never read variable "ignored"/,
+	qr/^(?:receive_for|begin_attempt|take), .*never read variable "ignored"/,
 	# For the same reason, in the call that a sidecar makes for each page.
 	qr/^source_next, .*never read variable "ignored"/,
 	# Stored triggers call it, so its result keeps these columns.
