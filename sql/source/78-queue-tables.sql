@@ -35,9 +35,15 @@ BEGIN
         lag_limit    interval        -- by the sidecar's outbox.lag_warning
     ) WITH (fillfactor = 10, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_scale_factor = 0);
 END $$;
--- These wait for no handler. queue/tables.sql has their reason.
-ALTER INDEX outbox.queued_message_event SET (fillfactor = 45);
-ALTER INDEX outbox.queued_message_age SET (fillfactor = 45);
+
+-- queue/tables.sql has the reason. These wait for no handler, but they would for a REINDEX.
+DO $$
+BEGIN
+    IF (SELECT c.reloptions IS NULL FROM pg_class c WHERE c.oid = 'outbox.queued_message_event'::regclass) THEN
+        ALTER INDEX outbox.queued_message_event SET (fillfactor = 45);
+        ALTER INDEX outbox.queued_message_age SET (fillfactor = 45);
+    END IF;
+END $$;
 COMMENT ON TABLE outbox.source_queues IS 'one row: the subscriptions that a sidecar is to fill queues from';
 COMMENT ON TABLE outbox.source_filler IS 'what the sidecar''s worker of each subscription has last reported';
 

@@ -104,16 +104,14 @@ function ofEachClient(connect: Connect) {
 		assert.deepEqual(await f.effects(), [])
 	})
 
-	for (const [where, url] of [['the pool', kitUrl], ['PgBouncer', pooledUrl]] as const) {
-		it(`leaves no setting on a connection of ${where}`, { skip: !url }, async t => {
-			const f = await Fixture.begin(t, kitUrl, connect, { url: url! })
+	it('leaves no setting on a connection of the pool', async t => {
+		const f = await Fixture.begin(t, kitUrl, connect)
 
-			// An adapter refuses the statement, or closes its connection.
-			await drain(f, (_, root) => f.send(root, lastingSetting(f))).catch(() => {})
-			assert.match(String(await f.stored('last_error')), /^$|would outlast/)
-			assert.deepEqual(await settingOfSessions(f), ['', '', ''])
-		})
-	}
+		// An adapter refuses the statement, or closes its connection.
+		await drain(f, (_, root) => f.send(root, lastingSetting(f))).catch(() => {})
+		assert.match(String(await f.stored('last_error')), /^$|would outlast/)
+		assert.deepEqual(await settingOfSessions(f), ['', '', ''])
+	})
 
 	it('runs a meant list of queries, or refuses it', async t => {
 		const f = await Fixture.begin(t, extensionUrl, connect)
@@ -314,16 +312,27 @@ function ofPg() {
 			assert.deepEqual(rows, [{ tenant: 'north' }])
 		}))
 
-	it('pg: refuses a setting in a cursor behind PgBouncer', { skip: !pooledUrl }, async t => {
-		const f = await Fixture.begin(t, kitUrl, clients.pg, { url: pooledUrl! })
+	it('pg: leaves no setting of a cursor on a connection of the pool', async t => {
+		const f = await Fixture.begin(t, kitUrl, clients.pg)
 
-		await assert.rejects(drain<pg.Pool>(f, async (_, pool) => {
+		await drain<pg.Pool>(f, async (_, pool) => {
 			const client = await pool.connect()
 
-			await once(client.query(new pg.Query(lastingSetting(f))), 'end').catch(() => {})
+			await once(client.query(new pg.Query(lastingSetting(f))), 'end')
 			client.release()
-		}), /would outlast/)
+		})
 		assert.deepEqual(await settingOfSessions(f), ['', '', ''])
+	})
+
+	it("pg: refuses no connection's set-up behind PgBouncer", { skip: !pooledUrl }, async t => {
+		const f = await Fixture.begin(t, kitUrl, clients.pg, { url: pooledUrl! })
+
+		await drain<pg.Pool>(f, async (_, pool) => {
+			const client = await pool.connect()
+
+			await client.query("SET TIME ZONE 'UTC'").finally(() => client.release())
+		})
+		assert.deepEqual(await f.effects(), ['a/placed'])
 	})
 
 	it('pg: refuses no callback of a request, on a connection that a handler has made or released', t =>

@@ -1,11 +1,11 @@
 // Lets a handler only read through a pool of node-postgres. Kysely, Drizzle and TypeORM take their connections there.
 import { leavesSetting } from '../../driver/leftovers.js'
-import { apart, handlerOn, hasContext, type RunningHandler } from '../../executor/outside.js'
-import { destroy, isDirect, textOf, type PgClient } from '../pg/pool.js'
+import { apart, handlerOn, hasContext } from '../../executor/outside.js'
+import { destroy, textOf, type PgClient } from '../pg/pool.js'
 import { ReadOnlyConnection, type Statement } from './read-only.js'
 
 type Release = (error?: unknown) => void
-type Client = PgClient & { release: Release; processID?: unknown; getTransactionStatus?(): unknown }
+type Client = PgClient & { release: Release; getTransactionStatus?(): unknown }
 type Query = (...parameters: unknown[]) => unknown
 type Callback = (error: unknown, ...results: unknown[]) => void
 
@@ -39,7 +39,7 @@ class Loan {
 	private readonly connection: ReadOnlyConnection
 	private readonly send: Query
 	private isReleased = false
-	/** Such a client is closed at its release. */
+	/** Such a client is closed at its release. A refusal would also hit the set-up of Kysely's onCreateConnection(). */
 	private hasSetting = false
 
 	constructor(
@@ -70,24 +70,11 @@ class Loan {
 		void this.connection.finish().then(isIdle => release(!isIdle || this.hasSetting))
 	}
 
-	/**
-	 * Closing the client ends its settings, unless a pooler keeps the session. Only then is a setting refused, because
-	 * that also hits the set-up of Kysely's onCreateConnection().
-	 */
-	private async admitSetting(handler: RunningHandler, text: string): Promise<void> {
-		if (!(await isDirect({ query: this.send, processID: this.client.processID }))) handler.checkSettings(text)
-		this.hasSetting = true
-	}
-
 	private run(query: unknown, statement: Statement<unknown>): Promise<unknown> {
 		const handler = handlerOn(this.pool)
-		const text = textOf(query)
 
-		if (!handler || !leavesSetting(text)) return this.connection.run(handler, statement)
-		return this.connection.run(handler, {
-			...statement,
-			send: explain => this.admitSetting(handler, text).then(() => statement.send(explain)),
-		})
+		if (handler && leavesSetting(textOf(query))) this.hasSetting = true
+		return this.connection.run(handler, statement)
 	}
 
 	/** Like the client's, it takes a text, a configuration or a cursor, and returns a promise or calls back. */
