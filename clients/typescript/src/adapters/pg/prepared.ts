@@ -1,17 +1,16 @@
 // Prepares the call of receive() on the connections of a pool, because the server spends much of it on planning.
 import { randomBytes } from 'node:crypto'
-import type { PoolClient } from 'pg'
 import { codeOf, NO_SUCH_STATEMENT } from '../../core/errors.js'
 import { splitReceive } from '../../core/sql.js'
-import { isDirect } from './pool.js'
+import { isDirect, type PgClient } from './pool.js'
 
 export class PreparedReceives {
 	/** The name of each prepared text. A client has null if its next statement could get another session. */
-	private readonly namesOf = new WeakMap<PoolClient, Map<string, string> | null>()
+	private readonly namesOf = new WeakMap<PgClient, Map<string, string> | null>()
 	private isDiscarded = false
 
 	/** Calls `send` with the statement, or with one that does the same. */
-	async run<Result>(client: PoolClient, statement: string, send: (text: string) => Promise<Result>): Promise<Result> {
+	async run<Result>(client: PgClient, statement: string, send: (text: string) => Promise<Result>): Promise<Result> {
 		const receive = this.isDiscarded ? undefined : splitReceive(statement)
 		const name = receive && (await this.prepare(client, receive.text))
 
@@ -26,7 +25,7 @@ export class PreparedReceives {
 		}
 	}
 
-	private async prepare(client: PoolClient, text: string): Promise<string | undefined> {
+	private async prepare(client: PgClient, text: string): Promise<string | undefined> {
 		if (!this.namesOf.has(client)) this.namesOf.set(client, (await isDirect(client)) ? new Map() : null)
 		const names = this.namesOf.get(client)
 
