@@ -1,5 +1,6 @@
 """Nothing of one attempt reaches the next, and nothing from connecting is lost. The common suite has plain cases."""
 
+import asyncio
 import threading
 from contextlib import contextmanager
 from functools import partial
@@ -18,8 +19,9 @@ from sqlalchemy_models import Effect
 import pg_outbox.django
 import pg_outbox.psycopg
 import pg_outbox.sqlalchemy
-from pg_outbox import Snooze
+from pg_outbox import Snooze, Worker
 from pg_outbox._core.sql import Statement
+from pg_outbox._driver.leftovers import Leftovers
 
 STATE = "SELECT current_user::text, current_setting('search_path'), current_setting('app.tenant', true)"
 LITTER = "SET ROLE NONE; SET search_path = acme, public; SET app.tenant = 'acme'"
@@ -180,6 +182,48 @@ def test_a_function_can_set_a_setting_on_connecting_and_in_a_handler(shop, funct
     assert run_twice(shop, connect, statement)[0] == ["nobody"] * 2
 
 
+def test_the_application_can_have_a_function_named_set_config(shop, functions):
+    shop.connection.execute("CREATE FUNCTION public.set_config(key text, value text) RETURNS text RETURN value")
+    try:
+        assert run_twice(shop, psycopg.connect, "SELECT enter('acme')") == (["", ""], 2)
+    finally:
+        shop.connection.execute("DROP FUNCTION public.set_config(text, text)")
+
+
+def test_a_worker_reads_many_functions_once_and_in_no_transaction(shop, monkeypatch):
+    learn, open_transactions = Leftovers.learn, []
+    query = "SELECT count(*) FROM pg_stat_activity WHERE application_name = %s AND xact_start IS NOT NULL"
+
+    def watched_learn(leftovers, sources):
+        open_transactions.append(shop.connection.execute(query, [shop.queue]).fetchone()[0])
+        learn(leftovers, sources)
+
+    monkeypatch.setattr(Leftovers, "learn", watched_learn)
+    queue, seen = pg_outbox.psycopg.Queue(shop.queue, partial(psycopg.connect, application_name=shop.queue)), []
+
+    @queue.on("placed")
+    def handle(event, connection):
+        seen.append(connection.execute("SELECT current_setting('app.tenant', true)").fetchone()[0])
+        connection.execute("SELECT many.f0()")
+
+    async def work():
+        async with Worker(queue, concurrency=4, until_idle=True) as worker:
+            await worker.wait()
+
+    update = "UPDATE effects SET name = name"
+    bodies = ["PERFORM many.f1200()", *[update] * 1199, f"{update}; SET app.tenant = 1"]
+    shop.connection.execute("CREATE SCHEMA many")
+    try:
+        for number, body in enumerate(bodies):
+            source = f"BEGIN {body}; END"
+            shop.connection.execute(f"CREATE FUNCTION many.f{number}() RETURNS void LANGUAGE plpgsql AS '{source}'")
+        shop.put(*range(8))
+        asyncio.run(work())
+    finally:
+        shop.connection.execute("DROP SCHEMA many CASCADE")
+    assert (open_transactions, seen) == ([0], [None] * 8)
+
+
 def test_a_locked_table_that_a_function_reads_does_not_stop_the_worker(shop, functions):
     shop.connection.execute("CREATE FUNCTION count_visits() RETURNS bigint RETURN (SELECT count(*) FROM visits)")
     try:
@@ -213,6 +257,7 @@ def test_a_function_in_standard_sql_costs_a_connection_only_if_its_effect_lasts(
     [
         ("/* why */ set session app.tenant = 'acme'", None),
         ("SELECT 1; -- why\nSET app.tenant TO 'acme'", None),
+        ("-- update tenant\nSET app.tenant TO 'acme'", None),
         ("DO $$ BEGIN SET app.tenant = 'acme'; END $$", None),
         ("DO $$ BEGIN EXECUTE format('SET app.%I = acme', 'tenant'); END $$", None),
         ("SELECT set_config('app.other', 'x', true), set_config('app.tenant', concat('acme', true), false)", None),

@@ -116,25 +116,35 @@ UNLOCK = "SELECT pg_catalog.pg_advisory_unlock_all()"
 # The chain keeps a pooler from giving the session away before its locks have ended.
 ROLL_BACK_AND_UNLOCK = f"ROLLBACK AND CHAIN; {UNLOCK}"
 
-# Its rows have a name, and the code that the name can run: that of a function, or the trigger of a table.
-# The escapes keep the bytes of any encoding readable.
-#
-# A body in standard SQL is stored as a tree, and pg_get_function_sqlbody() would lock its tables. So such a body gets a
-# row for each function and table in that tree, except for a set_config() whose last argument is the constant true.
-FUNCTION_SOURCES = Statement("""
-    WITH functions AS (
-        SELECT proname::text, prosrc, regexp_replace(prosqlbody::text,
-            ':funcid ' || 'set_config'::regproc::oid || ' [^(]*[(][^()]*:constvalue 1 [[] 1[ 0]*].[)]', '', 'g') AS tree
-        FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace JOIN pg_language l ON l.oid = prolang
-        WHERE nspname NOT IN ('pg_catalog', 'information_schema', 'outbox') AND lanname NOT IN ('c', 'internal'))
-    SELECT proname, encode(convert_to(prosrc, getdatabaseencoding()), 'escape') FROM functions
-    UNION ALL
-    SELECT f.proname, coalesce(CASE reference[1]
-        WHEN 'funcid' THEN (SELECT p.proname || '()' FROM pg_proc p WHERE p.oid = reference[2]::oid)
-        ELSE (SELECT c.relname::text FROM pg_class c WHERE c.oid = reference[2]::oid) END, '')
-    FROM functions f, regexp_matches(tree, '(funcid|relid) ([0-9]+)', 'g') AS reference
-    UNION ALL
-    SELECT relname::text, proname::text
+
+def function_sources(after_oid: str, count: int) -> Statement:
+    """Its rows have the oid and the name of one of the next functions, and code that it runs.
+
+    The escapes keep the bytes of any encoding readable. A body in standard SQL is stored as a tree, and
+    pg_get_function_sqlbody() would lock its tables. So such a body gets a row for each function and table in that tree,
+    except for a set_config() whose last argument is the constant true.
+    """
+    sql = """
+        WITH functions AS (
+            SELECT p.oid, proname::text, prosrc, regexp_replace(prosqlbody::text,
+                ':funcid ' || 'pg_catalog.set_config(text, text, boolean)'::regprocedure::oid
+                    || ' [^(]*[(][^()]*:constvalue 1 [[] 1[ 0]*].[)]', '', 'g') AS tree
+            FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace JOIN pg_language l ON l.oid = prolang
+            WHERE nspname NOT IN ('pg_catalog', 'information_schema', 'outbox') AND lanname NOT IN ('c', 'internal')
+                AND p.oid > {}::oid
+            ORDER BY p.oid LIMIT {}::integer)
+        SELECT oid::text, proname, encode(convert_to(prosrc, getdatabaseencoding()), 'escape') FROM functions
+        UNION ALL
+        SELECT f.oid::text, f.proname, coalesce(CASE reference[1]
+            WHEN 'funcid' THEN (SELECT p.proname || '()' FROM pg_proc p WHERE p.oid = reference[2]::oid)
+            ELSE (SELECT c.relname::text FROM pg_class c WHERE c.oid = reference[2]::oid) END, '')
+        FROM functions f, regexp_matches(tree, '(funcid|relid) ([0-9]+)', 'g') AS reference"""
+    return Statement(sql, [after_oid, str(count)])
+
+
+# Its rows have the name of a table, and that of a trigger's function.
+TRIGGERS = Statement("""
+    SELECT DISTINCT relname::text, proname::text
     FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid JOIN pg_proc p ON p.oid = tgfoid
     WHERE NOT tgisinternal""")
 

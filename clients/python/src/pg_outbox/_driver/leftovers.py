@@ -4,11 +4,15 @@ A reset cannot take the place of that. PostgreSQL does not list custom settings,
 on connecting would be lost, and a client that remembers its SET would not repeat it.
 """
 
+import asyncio
 import math
 import re
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any
+
+from .._core import sql
+from .driver import Rows
 
 _SPACE = r"(?:\s|--[^\n]*|/\*.*?\*/)"
 # A command can also begin in a function, in a DO block, or in the string of an EXECUTE.
@@ -27,6 +31,8 @@ _LASTING = re.compile(
 )
 # Most statements have none of these, and are spared the slower search.
 _HINT = re.compile("set|discard|listen|prepare|load|hold|temp|advisory")
+# The most common hint is a false one. The line must not end here, because it could be a comment before a SET.
+_UPDATE = re.compile(r'update +[\w."]+ +set ')
 _SET_CONFIG = re.compile(r'\bset_config"?\s*\(')
 _PARENTHESIS = re.compile(r"'[^']*'|[()]")
 _LAST_ARGUMENT = re.compile(
@@ -38,6 +44,8 @@ _LAST_ARGUMENT = re.compile(
 _WORD = re.compile(r"\w+")
 # The functions are read again after so many seconds, because a migration can change them.
 _READ_AFTER = 60
+# One statement reads so many functions.
+_PAGE = 500
 
 
 class Leftovers:
@@ -46,30 +54,35 @@ class Leftovers:
     def __init__(self) -> None:
         self._names: frozenset[str] = frozenset()
         """The functions that have such a statement or call one that does, and the tables whose triggers do."""
+        self._harmless: set[int] = set()
+        """The hashes of the sources that have no such statement, so that the next reading need not search them."""
         self._read_at = -math.inf
 
     @property
     def is_outdated(self) -> bool:
         return time.monotonic() - self._read_at > _READ_AFTER
 
-    def claim_reading(self) -> bool:
-        """Returns whether the caller must read the functions. Meanwhile, others go on with the last result, if any."""
-        if not self.is_outdated:
-            return False
-        if self._read_at > -math.inf:
-            self._read_at = time.monotonic()
-        return True
-
     def expire(self) -> None:
-        """Call it when a reading has failed, or the database, because another may take its place."""
+        """Call it when the database has failed, because another may take its place."""
         self._read_at = -math.inf
 
+    async def read(self, fetch: Callable[[sql.Statement], Awaitable[Rows]]) -> None:
+        """It reads in pages, so no statement's deadline limits the number of functions."""
+        sources = list(await fetch(sql.TRIGGERS))
+        last_oid = "0"
+        while page := await fetch(sql.function_sources(last_oid, _PAGE)):
+            sources.extend((name, source) for _, name, source in page)
+            last_oid = max((oid for oid, *_ in page), key=int)
+        await asyncio.to_thread(self.learn, sources)
+
     def learn(self, sources: Iterable[Sequence[str]]) -> None:
-        """Takes the rows of sql.FUNCTION_SOURCES."""
+        """Each row has a name, and code that the name can run."""
         texts = [(name.lower(), source.lower()) for name, source in sources]
-        names = found = {name for name, text in texts if _lasts(text, None)}
+        self._harmless = {hash(text) for _, text in texts if hash(text) in self._harmless or not _lasts(text, None)}
+        names = found = {name for name, text in texts if hash(text) not in self._harmless}
+        words = [(name, set(_WORD.findall(text))) for name, text in texts] if found else []
         while found:
-            found = {name for name, text in texts if not found.isdisjoint(_WORD.findall(text))} - names
+            found = {name for name, used in words if not found.isdisjoint(used)} - names
             names = names | found
         self._names = frozenset(names)
         self._read_at = time.monotonic()
@@ -81,7 +94,7 @@ class Leftovers:
 
 
 def _lasts(text: str, values: Any) -> bool:
-    if not _HINT.search(text):
+    if not _HINT.search(_UPDATE.sub(" ", text)):
         return False
     return bool(_LASTING.search(text)) or not all(_is_local(call, values) for call in _SET_CONFIG.finditer(text))
 
