@@ -277,6 +277,28 @@ def test_what_a_plain_hook_writes_after_its_yield_commits_by_itself(shop, caplog
     assert "is handled" not in caplog.text
 
 
+@pytest.mark.parametrize("case", ["an inner outside()", "a failed callback"])
+def test_a_plain_hook_can_enqueue_after_any_commit(shop, caplog, case):
+    queue = Queue(shop.queue)
+    queue.on("placed")(lambda event: transaction.on_commit(lambda: 1 / (case != "a failed callback")))
+
+    @queue.around
+    @contextmanager
+    def audit(event):
+        try:
+            yield
+        finally:
+            enqueue(shop.queue, event.aggregate_id, "handled", {})
+
+    if case == "an inner outside()":
+        queue.around(lambda event: outside())
+    shop.put("1")
+    shop.work(queue)
+    events = shop.connection.execute("SELECT aggregate_id FROM outbox.events WHERE aggregate_type = %s", [shop.queue])
+    assert events.fetchall() == [("1",)]
+    assert ["ZeroDivisionError" in line for line in caplog.messages] == ([True] if case == "a failed callback" else [])
+
+
 def test_a_hook_and_later_handlers_can_use_a_cursor_in_its_own_thread(shop, caplog):
     queue, kept = Queue(shop.queue), []
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from contextlib import contextmanager
 
 import pytest
 from flask import Flask, abort
@@ -157,3 +158,37 @@ def test_a_request_that_aborts_drops_its_change_and_its_event(shop, app):
         abort(404)
 
     assert (app.test_client().post("/").status_code, shop.effects()) == (404, ["a"])
+
+
+def change_row():
+    db.session.get(Effect, "handler").name = "changed"
+
+
+LATE_WRITES = {
+    "add": lambda: db.session.add(Effect(name="hook")),
+    "change": change_row,
+    "delete": lambda: db.session.delete(db.session.get(Effect, "handler")),
+    "statement": lambda: Effect.query.delete(),
+    "event": lambda: enqueue(db.session, "order", 1, "handled", {}),
+    "only a read": lambda: Effect.query.count(),
+}
+
+
+@pytest.mark.parametrize("commits", [False, True])
+@pytest.mark.parametrize("way", LATE_WRITES)
+def test_a_plain_hook_that_does_not_commit_its_write_is_an_error(shop, queue, caplog, way, commits):
+    queue.on("placed")(lambda event, session: save("handler"))
+
+    @queue.around
+    @contextmanager
+    def audit(event):
+        yield
+        LATE_WRITES[way]()
+        if commits:
+            db.session.commit()
+
+    shop.put("1")
+    shop.work(queue)
+    errors = ["commit()" in record.message for record in caplog.records if record.levelname == "ERROR"]
+    assert errors == ([] if commits or way == "only a read" else [True])
+    assert (shop.effects() != ["handler"]) == (commits and way not in ("event", "only a read"))

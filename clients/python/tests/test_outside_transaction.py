@@ -25,6 +25,7 @@ from pg_outbox.sqlalchemy import AsyncQueue, Queue
 
 # Only the server can tell that this statement writes.
 HIDDEN_WRITE = "WITH added AS (INSERT INTO effects VALUES ('{}') RETURNING 1) SELECT count(*) FROM added"
+LOCKING_WRITE = "WITH locked AS (SELECT FROM effects FOR UPDATE) INSERT INTO effects VALUES (%s)"
 COUNT = select(func.count()).select_from(Effect)
 
 
@@ -332,11 +333,15 @@ OWN_WRITES = {
     "django model": lambda name: DjangoEffect.objects.create(name=name),
     "django mirror": lambda name: DjangoEffect.objects.using("replica").create(name=name),
     "django raw": lambda name: hidden_write_of_django("default", name),
+    "django locking": lambda name: connections["default"].cursor().execute(LOCKING_WRITE, [name]),
     "django event": lambda name: django.enqueue("invoice", name, "issued", {}),
     "sqlalchemy add": lambda name, session: session.add(Effect(name=name)),
     "sqlalchemy insert": lambda name, session: session.execute(insert(Effect).values(name=name)),
     "sqlalchemy raw": lambda name, session: session.execute(text(HIDDEN_WRITE.format(name))),
     "psycopg insert": lambda name, connection: connection.execute("INSERT INTO effects VALUES (%s)", [name]),
+    "psycopg comment": lambda name, connection: connection.execute(f"-- it's\nINSERT INTO effects VALUES ('{name}')"),
+    "psycopg with": lambda name, connection: connection.execute(HIDDEN_WRITE.format(name)),
+    "psycopg raw event": lambda name, connection: connection.execute("\n select outbox.enqueue('a', '1', 'b', '{}')"),
     "psycopg event": lambda name, connection: pg_outbox.psycopg.enqueue(connection, "invoice", name, "issued", {}),
 }
 
@@ -372,6 +377,94 @@ def test_outside_can_read_the_handlers_own_writes_and_copy_them(shop, other_data
     shop.put("1")
     shop.work(queue)
     assert (shop.effects(), names_in(other_database)) == (["after", "before"], ["before"])
+
+
+def lock_with_django():
+    return DjangoEffect.objects.select_for_update().get().name
+
+
+OWN_READS = {
+    "django": lock_with_django,
+    "sqlalchemy": lambda session: session.scalar(select(Effect.name).with_for_update(read=True)),
+    "psycopg": lambda connection: connection.execute(
+        "SELECT name FROM effects WHERE name <> '; DELETE FROM effects' /* (INSERT INTO x) */ FOR UPDATE"
+    ).fetchone()[0],
+}
+
+
+@pytest.mark.parametrize("client", OWN_READS)
+def test_outside_can_lock_a_row_on_the_handlers_own_connection(shop, client):
+    queue, seen = queue_of(client, shop.queue), []
+
+    @queue.on("placed")
+    def handle(event, *handle):
+        with outside():
+            seen.append(OWN_READS[client](*handle))
+
+    shop.connection.execute("INSERT INTO effects VALUES ('old')")
+    shop.put("1")
+    shop.work(queue)
+    assert (seen, shop.errors()) == (["old"], {})
+
+
+@pytest.mark.parametrize("way", ["change", "delete"])
+def test_outside_refuses_a_change_that_the_handlers_session_would_flush_later(shop, way):
+    queue = queue_of("sqlalchemy", shop.queue)
+    queue.around(lambda event, session: outside(), pass_transaction=True)
+
+    @queue.on("placed")
+    def handle(event, session):
+        row = session.get(Effect, event.aggregate_id)
+        with outside() if event.aggregate_id == "inside" else nullcontext():
+            session.delete(row) if way == "delete" else setattr(row, "name", f"changed {row.name}")
+        with outside():
+            pass
+
+    shop.connection.execute("INSERT INTO effects VALUES ('inside'), ('before')")
+    shop.put("inside", "before")
+    shop.work(queue)
+    assert {name: "second connection" in error for name, error in shop.errors().items()} == {"inside": True}
+    assert shop.effects() == (["inside"] if way == "delete" else ["changed before", "inside"])
+
+
+def test_a_handler_can_change_a_row_while_its_task_is_in_outside(shop):
+    queue = AsyncQueue(shop.queue, async_sessionmaker(create_async_engine("postgresql+psycopg://")))
+
+    async def wait_outside():
+        with outside():
+            await asyncio.sleep(0)
+
+    @queue.on("placed")
+    async def handle(event, session):
+        row = await session.get(Effect, "old")
+        task = asyncio.create_task(wait_outside())
+        await asyncio.sleep(0)
+        row.name = "new"
+        await task
+
+    shop.connection.execute("INSERT INTO effects VALUES ('old')")
+    shop.put("1")
+    shop.work(queue)
+    assert (shop.effects(), shop.errors()) == (["new"], {})
+
+
+def test_outside_refuses_the_write_of_a_hook_that_would_be_undone_with_its_failed_handler(shop):
+    queue = django.Queue(shop.queue)
+    queue.on("placed")(lambda event: 1 / int(event.aggregate_id))
+
+    @queue.around
+    @contextmanager
+    def audit(event):
+        with outside():
+            try:
+                yield
+            finally:
+                DjangoEffect.objects.create(name=event.aggregate_id)
+
+    shop.put("0", "1")
+    shop.work(queue)
+    assert {name: "second connection" in error for name, error in shop.errors().items()} == {"0": True}
+    assert shop.effects() == ["1"]
 
 
 def test_a_handler_of_the_log_can_store_the_failure_of_an_attempt(shop, engine, other_database):

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from .._core.errors import sqlstate_of
 from .._core.scope import UNDONE_WRITE, is_outside, means_outside
+from .._driver.writes import is_locking_read
 from .._executor.attempt import Attempt, Stage, current_attempt
 
 T = TypeVar("T")
@@ -79,7 +80,8 @@ def run_read_only(
 
     The connection is left in its former mode, because other code can use it or its transaction next.
     """
-    if _CONTROL.fullmatch(sql):
+    # Inside outside(), this is the handler's own connection, which may lock rows. A read-only mode would refuse that.
+    if _CONTROL.fullmatch(sql) or (means_outside.get() and is_locking_read(sql)):
         return execute()
     read_only = _IN_TRANSACTION if commits_itself else _IN_SAVEPOINT
     _send(connection, read_only.begin)

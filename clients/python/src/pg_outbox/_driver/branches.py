@@ -23,9 +23,11 @@ class Branches:
         return all(not each.is_alive() if isinstance(each, threading.Thread) else each.done() for each in others)
 
     def _current(self) -> _Runner:
-        if self._is_async:
-            try:
-                return asyncio.current_task() or threading.current_thread()
-            except RuntimeError:
-                pass
+        return current_runner() if self._is_async else threading.current_thread()
+
+
+def current_runner() -> _Runner:
+    try:
+        return asyncio.current_task() or threading.current_thread()
+    except RuntimeError:
         return threading.current_thread()
