@@ -1,0 +1,31 @@
+# shellcheck shell=bash
+# Puts Go on the PATH, and downloads what the modules of this folder require. scripts/test sources this file.
+# The TAP files compile their own programs, see t/OutboxGo.pm.
+
+# shellcheck source=clients/go/tasks/toolchain.sh
+. "$ROOT/clients/go/tasks/toolchain.sh"
+
+# Root must not link what the servers' user could have written, so that user has caches of its own.
+use_go_caches() {
+	local folder
+	if [ "$EUID" != 0 ]; then
+		AS_POSTGRES+=("GOCACHE=$(go env GOCACHE)" "GOMODCACHE=$(go env GOMODCACHE)")
+		return
+	fi
+	folder=$(cache_folder)/go-$SERVER_USER
+	install -d -o "$SERVER_USER" "$folder"
+	AS_POSTGRES+=("GOCACHE=$folder/build" "GOMODCACHE=$folder/modules")
+}
+
+download_go_modules() {
+	local file
+	while read -r file; do
+		quietly "${AS_POSTGRES[@]}" env "GOPROXY=$(go env GOPROXY)" go -C "${file%/*}" mod download || return
+	done < <(find "$WORK/src/clients/go" -name go.mod)
+}
+
+use_go
+use_go_caches
+download_go_modules || die 'could not download the modules for Go. OUTBOX_TEST_WITHOUT=go leaves it out.'
+! wants_lint_of go || find_conda_programs golangci-lint
+export OUTBOX_GO_IS_READY=1
