@@ -1,5 +1,6 @@
 # The recipes of docs/migrating.md for frameworks that we cannot install, on tables like theirs, in both editions.
-# adopt_debezium.pl runs the steps from Debezium, and dotnet/adoptions.pl runs the others with their frameworks.
+# adopt_debezium.pl runs the steps from Debezium, and go/watermill.pl those from Watermill. dotnet/adoptions.pl runs
+# the others with their frameworks.
 
 use strict;
 use warnings;
@@ -241,7 +242,7 @@ like($frameworks, qr/\Q$_\E/, "MassTransit's recipe warns of $_")
 
 my $real = page_text('test/t/dotnet/adoptions.pl');
 is_deeply([ grep { $real !~ /move\(.*'\Q$_\E'/ } sort keys %untried ],
-	['outboxevent'], "each other call but Debezium's runs with its framework");
+	[qw(outboxevent watermill_forwarder_topic)], "each other call runs with its framework, or has its own file");
 is_deeply([ grep { /adopt\(/ && !/\bmark => |'ef-core'/ } map { $_->{text} } blocks('docs/migrating.md') ],
 	[], "the guide's calls mark rows, so its steps leave none behind");
 
