@@ -17,9 +17,8 @@ use PostgreSQL::Test::Utils;
 use Test::More;
 
 # These are the places of Debian's packages, which scripts/test installs.
-my ($python, $jdbc, $gopath) = qw(/usr/bin/python3 /usr/share/java/postgresql.jar /usr/share/gocode);
-my @missing = grep { !-e } $jdbc, '/usr/bin/go', "$gopath/src/github.com/lib/pq",
-  '/usr/lib/python3/dist-packages/psycopg';
+my ($python, $jdbc) = qw(/usr/bin/python3 /usr/share/java/postgresql.jar);
+my @missing = grep { !-e } $jdbc, '/usr/lib/python3/dist-packages/psycopg';
 plan skip_all => "no @missing" if @missing;
 plan skip_all => 'no Rails (Debian: ruby-railties, ruby-activerecord, ruby-pg)'
   if system(q{ruby -e '%w[railties activerecord pg].each { |name| gem name }' 2>/dev/null}) != 0;
@@ -28,7 +27,6 @@ plan skip_all => 'no Rails (Debian: ruby-railties, ruby-activerecord, ruby-pg)'
 
 my $examples = checkout() . '/examples';
 my $dir = PostgreSQL::Test::Utils::tempdir('handlers');
-my @go = ('env', 'GO111MODULE=off', "GOPATH=$gopath", "GOCACHE=$dir/cache", '/usr/bin/go');
 my @java = qw(java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData);
 
 # Each example has its file, and the changes of that file. They wrap the work in the mistakes of a file of
@@ -50,11 +48,6 @@ my %source = (
 		  . 'id -> handle(guarded, new Message(message.eventId(), 0, id, message.total(), null)));',
 		'SECONDS = 30' => 'SECONDS = Integer.parseInt(System.getenv("DEADLINE"))',
 		'execute(db, SEAL)' => 'execute(db, SEAL.replace("25", System.getenv("TIMEOUT")))' } ],
-	go => [ 'handler/main.go', {
-		'handle(sealedTx{tx}, m)' =>
-		  'careless(sealedTx{tx}, m, func(m message) error { return handle(sealedTx{tx}, m) })',
-		'const deadline = 30 * time.Second' => 'var deadline = deadlineOfTest()',
-		'Exec(seal)' => 'Exec(withTimeoutOfTest(seal))' } ],
 );
 
 # Copies, changes and compiles an example, and returns its command line.
@@ -69,12 +62,6 @@ sub build
 	system_or_bail('cp', '-R', "$examples/$name", $copy);
 	unlink("$copy/$file") or die "unlink: $!";
 	append_to_file("$copy/$file", $text);
-	if ($name eq 'go')
-	{
-		system_or_bail('cp', "$drivers/careless.go", "$copy/handler");
-		system_or_bail(@go, 'build', '-o', "$copy/program", glob("$copy/handler/*.go"));
-		return ["$copy/program"];
-	}
 	if ($name eq 'jdbc')
 	{
 		system_or_bail(@java, qw(-m jdk.compiler/com.sun.tools.javac.Main -proc:none -d),
@@ -106,15 +93,13 @@ my %with_commit = (%of_any, commits => qr/must not commit|a planned failure/);
 my %mistakes = (
 	python => { %of_any, rolls_back => qr/Rollback/ },
 	rails => { %with_commit, reconnects => qr/has ended/, remembers => qr/the tenant was nil/ },
-	jdbc => { %with_commit, map { $_ => qr/must not commit/ } qw(closes turns_on_auto_commit) },
-	go => \%with_commit);
+	jdbc => { %with_commit, map { $_ => qr/must not commit/ } qw(closes turns_on_auto_commit) });
 
 # The harmless habits of the work, which no seal may refuse.
 my %habits = (
 	python => ['works_in_thread'],
 	rails => ['reads_in_thread'],
-	jdbc => [qw(turns_off_auto_commit compares_connections)],
-	go => ['waits_for_goroutines']);
+	jdbc => [qw(turns_off_auto_commit compares_connections)]);
 
 # -------------------------------------------------------------------- helpers
 
@@ -257,14 +242,6 @@ sub test_mistakes
 	  foreach sort keys %$errors;
 	is(sql("SELECT count(*) $of_mistakes"), 0, 'none of these attempts leaves a row');
 	discard_parked();
-	return;
-}
-
-sub test_stack_of_panic
-{
-	my ($handler) = @_;
-
-	like(output_of($handler), qr/careless\.go:\d+/, 'the log shows where the work has panicked');
 	return;
 }
 
@@ -420,7 +397,6 @@ sub check_example
 
 	%order_of = ();
 	test_mistakes($mistakes{$name});
-	test_stack_of_panic($first) if $name eq 'go';
 	test_habits($habits{$name});
 	test_late_writes();
 	test_repetition();
@@ -495,6 +471,5 @@ sub check_edition
 my ($node) = start_shop(pool_size => 3);
 
 in_both_editions(\&check_edition);
-command_ok([ @go, 'vet', "$examples/go/handler/main.go" ], 'go vet finds nothing');
 check_no_crash($node);
 done_testing();
