@@ -18,7 +18,7 @@ use OutboxNode qw(checkout);
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-our @EXPORT = qw(needs_go go_library run_go go_or_die go_build go_test_program);
+our @EXPORT = qw(needs_go go_library run_go go_or_die go_build go_test_program check_go_tests);
 
 sub go_library { return checkout() . '/clients/go' }
 
@@ -72,6 +72,18 @@ sub go_test_program
 
 	go_or_die($folder, qw(test -c -vet=off), @flags, '-o', $program, $package);
 	return $program;
+}
+
+# Runs the tests of these packages, and reports each as a test of this file. One that skips has failed.
+sub check_go_tests
+{
+	my ($folder, @arguments) = @_;
+	my ($ok, $output) = run_go($folder, qw(test -v -count=1 -vet=off), @arguments);
+	my @results = $output =~ /^\s*--- (\w+: \S+)/mg;
+
+	like($_, qr/^PASS/, s/^\w+: //r) foreach @results;
+	ok($ok && @results, "go test @arguments") or diag($output =~ s/^\s*(?:=== |--- PASS).*\n//mgr);
+	return;
 }
 
 1;

@@ -1,0 +1,128 @@
+package main
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"gorm.io/driver/postgres"
+	"gorm.io/gorm"
+	"pgoutbox.invalid/outbox/v2"
+	"pgoutbox.invalid/outbox/v2/outboxsql"
+
+	"examples/internal/fixture"
+)
+
+var errPlanned = errors.New("a planned failure")
+
+func open(t *testing.T, shop *fixture.Shop, config *gorm.Config, connections int) (*gorm.DB, *sql.DB) {
+	t.Helper()
+	db, err := gorm.Open(postgres.Open(shop.URL), config)
+	fixture.Check(t, err)
+	pool, err := db.DB()
+	fixture.Check(t, err)
+	pool.SetMaxOpenConns(connections)
+	t.Cleanup(func() { fixture.Check(t, pool.Close()) })
+	return db, pool
+}
+
+// write makes an invoice and an event that have this total.
+func write(tx *gorm.DB, total string) error {
+	if err := tx.Create(&Invoice{OrderID: 1, Total: total}).Error; err != nil {
+		return err
+	}
+	_, err := enqueue(tx, outbox.Outgoing{AggregateType: "invoice", AggregateID: total, Type: "issued", Payload: total})
+	return err
+}
+
+// writeNested writes the totals 1 to 4. The nested transaction of 2 fails, and that of 3 succeeds.
+func writeNested(tx *gorm.DB) error {
+	if err := write(tx, "1"); err != nil {
+		return err
+	}
+	err := tx.Transaction(func(inner *gorm.DB) error {
+		if err := write(inner, "2"); err != nil {
+			return err
+		}
+		return errPlanned
+	})
+	if !errors.Is(err, errPlanned) {
+		return fmt.Errorf("the inner transaction has not failed as planned: %w", err)
+	}
+	if err := tx.Transaction(func(inner *gorm.DB) error { return write(inner, "3") }); err != nil {
+		return err
+	}
+	return write(tx, "4")
+}
+
+func TestAProducerNestsTransactionsWithPrepareStmtAndAFullPool(t *testing.T) {
+	shop := fixture.New(t)
+	db, _ := open(t, shop, &gorm.Config{PrepareStmt: true}, 1)
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+
+	fixture.Check(t, db.WithContext(ctx).Transaction(writeNested))
+
+	shop.Expect("SELECT string_agg(total::text, '' ORDER BY id) FROM invoices", "134")
+	shop.ExpectEvents("string_agg(aggregate_id, '' ORDER BY position)", "134")
+}
+
+func TestAHandlerNestsTransactionsWithPrepareStmtAndAFullPool(t *testing.T) {
+	shop := fixture.New(t)
+	// The queue has one connection, and its handlers have the others.
+	db, pool := open(t, shop, &gorm.Config{PrepareStmt: true}, 3)
+
+	queue := outbox.NewQueue(fixture.Queue, outboxsql.New(pool), outbox.Options{Concurrency: 2})
+	outbox.OnKind(queue, orderPlaced, func(ctx context.Context, tx *sql.Tx, e outbox.Event[Placed]) error {
+		err := writeNested(inTx(ctx, db, tx))
+		if err == nil && e.Attempt == 1 {
+			return outbox.RetryAfter(time.Millisecond, errPlanned)
+		}
+		return err
+	})
+	shop.Handle(3, queue.Run)
+
+	shop.Expect("SELECT string_agg(total::text, '' ORDER BY total) FROM invoices", "111333444")
+	shop.ExpectEvents("string_agg(aggregate_id, '' ORDER BY aggregate_id)", "111333444")
+
+	// The handlers' sessions have not changed the *gorm.DB that they came from.
+	fixture.Check(t, db.Create(&Order{ID: 1, Total: "1"}).Error)
+	shop.Expect("SELECT count(*) FROM orders", "1")
+}
+
+// hookedOrder enqueues its event in a hook.
+type hookedOrder Order
+
+func (hookedOrder) TableName() string { return "orders" }
+
+func (o *hookedOrder) BeforeCreate(tx *gorm.DB) error {
+	_, err := enqueue(tx, outbox.Outgoing{AggregateType: "hooked", AggregateID: o.Total, Type: "placed", Payload: o})
+	return err
+}
+
+func TestAHookEnqueuesOnlyInATransaction(t *testing.T) {
+	for _, prepares := range []bool{false, true} {
+		t.Run(fmt.Sprint("PrepareStmt=", prepares), func(t *testing.T) {
+			shop := fixture.New(t)
+			usual, _ := open(t, shop, &gorm.Config{PrepareStmt: prepares}, 2)
+			skipping, _ := open(t, shop, &gorm.Config{PrepareStmt: prepares, SkipDefaultTransaction: true}, 2)
+
+			fixture.Check(t, usual.Create(&hookedOrder{ID: 1, Total: "1"}).Error)
+			if err := skipping.Create(&hookedOrder{ID: 2, Total: "2"}).Error; !errors.Is(err, outbox.ErrNoTransaction) {
+				t.Errorf("under SkipDefaultTransaction: got %v, want ErrNoTransaction", err)
+			}
+			fixture.Check(t, skipping.Transaction(func(tx *gorm.DB) error {
+				return tx.Create(&hookedOrder{ID: 3, Total: "3"}).Error
+			}))
+			if usual.Create(&hookedOrder{ID: 1, Total: "4"}).Error == nil {
+				t.Error("a duplicate order was created")
+			}
+
+			shop.Expect("SELECT string_agg(total::text, '' ORDER BY id) FROM orders", "13")
+			shop.ExpectEvents("string_agg(aggregate_id, '' ORDER BY position)", "13")
+		})
+	}
+}
