@@ -17,11 +17,15 @@ use_go_caches() {
 	AS_POSTGRES+=("GOCACHE=$folder/build" "GOMODCACHE=$folder/modules")
 }
 
+go_as_tester() { quietly "${AS_POSTGRES[@]}" env "GOPROXY=$(go env GOPROXY)" go -C "$@"; }
+
 download_go_modules() {
 	local file
 	while read -r file; do
-		quietly "${AS_POSTGRES[@]}" env "GOPROXY=$(go env GOPROXY)" go -C "${file%/*}" mod download || return
+		go_as_tester "${file%/*}" mod download || return
 	done < <(find "$WORK/src/clients/go" -name go.mod)
+	# A user's "go mod tidy" also needs what the tests of our dependencies import.
+	go_as_tester "$WORK/src/clients/go" mod tidy -diff
 }
 
 use_go
