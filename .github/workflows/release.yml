@@ -35,7 +35,7 @@ jobs:
       - run: pip install hatchling
       - run: make dist
       - name: Check that no library was left out
-        run: ls dist/*.nupkg dist/*.tgz dist/*.whl
+        run: ls dist/*.nupkg dist/*.tgz dist/*.whl dist/pg-outbox-go-*
       - uses: actions/upload-artifact@v4
         with:
           name: dist
