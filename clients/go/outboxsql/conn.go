@@ -24,12 +24,15 @@ type conn struct {
 	free   sync.Once
 }
 
+// pgxHolder is a connection of pgx's stdlib. Importing that package would register its driver.
+type pgxHolder interface{ Conn() *pgx.Conn }
+
 // identify looks at the driver's connection, also behind an instrumentation such as otelsql.
 func (c *conn) identify(raw any) error {
 	if wrapper, ok := raw.(interface{ Raw() sqldriver.Conn }); ok {
 		raw = wrapper.Raw()
 	}
-	if stdlib, ok := raw.(interface{ Conn() *pgx.Conn }); ok {
+	if stdlib, ok := raw.(pgxHolder); ok {
 		c.pgx = stdlib.Conn()
 		c.socket = pgxconn.Socket(c.pgx.PgConn())
 	} else if t := reflect.TypeOf(raw); t.Kind() == reflect.Pointer && t.Elem().PkgPath() == "github.com/lib/pq" {
@@ -151,5 +154,11 @@ func (c *conn) Discard() {
 
 // evict has the pool close a connection, once no call uses it.
 func evict(pooled *sql.Conn) {
-	_ = pooled.Raw(func(any) error { return sqldriver.ErrBadConn })
+	_ = pooled.Raw(func(raw any) error {
+		// With stdlib.OpenDBFromPool, a connection that seems open would return to pgx's pool.
+		if stdlib, ok := raw.(pgxHolder); ok {
+			pgxconn.Close(stdlib.Conn())
+		}
+		return sqldriver.ErrBadConn
+	})
 }

@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	mostCauses    = 1000 // An error can be its own cause.
-	mostTextBytes = 4000 // The queue keeps 1,000 characters.
+	mostCauses    = 100_000 // An error can be its own cause.
+	mostTextBytes = 4000    // The queue keeps 1,000 characters.
 )
 
 // failure is what the worker knows of an attempt's error.
@@ -20,17 +20,18 @@ type failure struct {
 	verdict        core.Verdict
 	isDeadlock     bool
 	isReadOnly     bool
-	isInterruption bool // The worker has ended the attempt, and not the handler.
+	isInterruption bool // The worker has ended the attempt, or does not know its outcome.
+	isExcused      bool // The worker has ended it for a reason of its own.
 }
 
 // inspect reads an error and its causes. Their methods are the application's code, which can panic.
 func (w *Worker) inspect(err error) (f failure) {
+	walk := inspection{steering: w.Steering, failure: failure{err: err}}
 	defer func() {
-		if recover() != nil {
+		if recover() != nil || walk.visited > mostCauses {
 			f = w.inspect(fmt.Errorf("outbox: the handler has returned a %T that cannot be read", err))
 		}
 	}()
-	walk := inspection{steering: w.Steering, failure: failure{err: err}}
 	walk.visit(err)
 	switch f = walk.failure; {
 	case walk.snooze.Outcome != "" && !walk.hasOtherError && f.verdict.Outcome == "":
@@ -57,7 +58,6 @@ type inspection struct {
 
 func (i *inspection) visit(err error) {
 	if i.visited++; i.visited > mostCauses {
-		i.hasOtherError = true
 		return
 	}
 	if text := err.Error(); i.text == "" {

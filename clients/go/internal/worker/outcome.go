@@ -1,7 +1,6 @@
 package worker
 
 import (
-	"errors"
 	"log/slog"
 
 	"pgoutbox.invalid/outbox/v2/internal/core"
@@ -22,7 +21,7 @@ func (w *Worker) committed(a *attempt) {
 // failed decides what becomes of the messages of an attempt that is rolled back.
 func (w *Worker) failed(a *attempt, f failure) {
 	switch {
-	case errors.Is(f.err, errStopped), errors.Is(f.err, errSibling), w.excusesDeadlock(a, f):
+	case f.isExcused, w.excusesDeadlock(a, f):
 		w.end(a, nil)
 		w.giveBack(a.batch.abandon(released))
 	case f.verdict.Outcome == core.Snooze:

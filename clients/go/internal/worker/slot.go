@@ -138,7 +138,9 @@ func (s *slot) handle(a *attempt) (next *attempt) {
 		s.committed(a)
 	} else {
 		f := s.inspect(err)
-		f.isInterruption = ctx.Err() != nil || errors.Is(f.err, core.ErrCommitUnknown)
+		cause := context.Cause(ctx)
+		f.isExcused = cause == errStopped || cause == errSibling
+		f.isInterruption = cause != nil || a.isCommitting.Load() && errors.Is(err, core.ErrCommitUnknown)
 		s.rollBack(a, f.isReadOnly)
 		s.failed(a, f)
 	}
@@ -164,12 +166,13 @@ func (s *slot) callHandler(ctx context.Context, a *attempt) (driver.Ending, erro
 		}
 	}
 	ending := a.seal.End()
+	if deadline, _ := ctx.Deadline(); !time.Now().Before(deadline) {
+		// A socket with the same deadline can be quicker than the context's timer.
+		<-ctx.Done()
+	}
 	// After an interruption, the handler's own error is only a consequence, such as "conn closed".
 	if cause := context.Cause(ctx); cause != nil {
 		err = cause
-	} else if deadline, _ := ctx.Deadline(); !time.Now().Before(deadline) {
-		<-ctx.Done()
-		err = context.Cause(ctx)
 	} else if err == nil {
 		err = ending.Refusal
 	}

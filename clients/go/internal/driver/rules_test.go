@@ -1,0 +1,56 @@
+package driver
+
+import (
+	"errors"
+	"testing"
+
+	"pgoutbox.invalid/outbox/v2/internal/core"
+)
+
+var refusedTexts = []string{
+	"COMMIT", "commit and chain", " /* a /* b */ */ End\n work;", "abort", "ROLLBACK", "rollback work",
+	"PREPARE TRANSACTION 'x'", "SELECT 1;COMMIT", "SELECT 1 -- x\n; COMMIT", `SELECT '\'; COMMIT`,
+	`SELECT E'\''; COMMIT`, "SELECT $1, $2; COMMIT; SELECT $1", "SELECT a$b$; COMMIT; SELECT $b$", "SELECT $a$ $$ $a$; END",
+	`SELECT date'\'; COMMIT`, "CREATE FUNCTION f() RETURNS int BEGIN ATOMIC SELECT 1; END; COMMIT",
+	"SET ROLE a", "set session x = 1", `SET"x"=1`, "SELECT set_config('a', 'b', false)",
+	"SELECT set_config($1, $2, $3)", "SELECT set_config('a', f('b', true), false)",
+	"SELECT pg_catalog.pg_try_advisory_lock (1)", "CREATE TEMP TABLE t ()", "CREATE OR REPLACE TEMPORARY VIEW v AS SELECT",
+	"DECLARE c CURSOR WITH HOLD FOR SELECT 1", "LISTEN x",
+}
+
+var acceptedTexts = []string{
+	"", ";", "ROLLBACK TO s", "rollback work to savepoint s", `ROLLBACK TO"s"`, "RELEASE s", "SELECT 'a; COMMIT'",
+	`SELECT 1 AS "; END"`, "SELECT 'it''s; COMMIT'", `SELECT E'\'; COMMIT'`, "SELECT 1 -- ; COMMIT", "SELECT /* ; END */ 1",
+	"DO $x$ BEGIN PERFORM 1; END $x$", "UPDATE t\nSET a = CASE WHEN b THEN 1\nEND", "SELECT commit FROM t",
+	"CREATE FUNCTION f() RETURNS int BEGIN ATOMIC SELECT 1; END", "SET LOCAL ROLE a", "SET CONSTRAINTS ALL DEFERRED",
+	"SELECT set_config('a', f($1, 2), TRUE )", "SELECT pg_advisory_xact_lock(1)", "CREATE TEMP TABLE t () ON COMMIT DROP",
+	"DECLARE c CURSOR FOR SELECT 1", "SELECT 'unfinished", "SELECT $", "e",
+}
+
+func TestTextsThatEndOrOutlastTheTransactionAreRefused(t *testing.T) {
+	for _, text := range refusedTexts {
+		if err := checkText(text); !errors.Is(err, core.ErrRefused) {
+			t.Errorf("%q: got %v", text, err)
+		}
+	}
+}
+
+func TestOtherTextsPass(t *testing.T) {
+	for _, text := range acceptedTexts {
+		if err := checkText(text); err != nil {
+			t.Errorf("%q: got %v", text, err)
+		}
+	}
+}
+
+func FuzzACommitBeforeAnyTextIsRefused(f *testing.F) {
+	for _, text := range append(refusedTexts, acceptedTexts...) {
+		f.Add(text)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		if checkText("COMMIT;"+text) == nil {
+			t.Errorf("%q hides a COMMIT", text)
+		}
+		_ = checkText(text) // It must not panic.
+	})
+}

@@ -1,0 +1,156 @@
+package tests
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+
+	"pgoutbox.invalid/outbox/v2"
+	"pgoutbox.invalid/outbox/v2/outboxpgx"
+	"pgoutbox.invalid/outbox/v2/outboxsql"
+)
+
+const insertEffect = "INSERT INTO effects (queue, name) VALUES ($1, $2)"
+
+// handleOnce fails the test unless the first attempt commits.
+func handleOnce(f *fixture, c client, handle func(context.Context, transaction) error) {
+	f.put("a")
+	f.start(c.newQueue(f.name, f.options(outbox.Options{}), func(ctx context.Context, tx transaction, e event) error {
+		if e.Attempt > 1 {
+			return nil
+		}
+		return handle(ctx, tx)
+	}))
+	f.awaitEmpty()
+	check(f.t, errors.Join(f.loggedErrors()...))
+}
+
+// instrumentedTx is an application's wrapper.
+type instrumentedTx struct{ pgx.Tx }
+
+func TestAHandlerHasAllOfPgx(t *testing.T) {
+	forEach(t, pgxClients, func(t *testing.T, f *fixture, c client) {
+		handleOnce(f, c, func(ctx context.Context, wrapped transaction) error {
+			tx := wrapped.handle.(pgx.Tx)
+			defer func() { _ = tx.Rollback(ctx) }()
+
+			var batch pgx.Batch
+			batch.Queue(insertEffect, f.name, "batch")
+			batchErr := tx.SendBatch(ctx, &batch).Close()
+			_, copyErr := tx.CopyFrom(ctx, pgx.Identifier{"effects"}, []string{"queue", "name"},
+				pgx.CopyFromRows([][]any{{f.name, "copy"}}))
+			_ = pgx.BeginFunc(ctx, tx, func(inner pgx.Tx) error {
+				return errors.Join(f.write(ctx, wrapPgx(inner), "undone"), wrapPgx(inner).exec(ctx, "SELECT 1 / 0"))
+			})
+			rows, _ := tx.Query(ctx, "SELECT generate_series(1, 3)")
+			numbers, rowsErr := pgx.CollectRows(rows, pgx.RowTo[int])
+			_, enqueueErr := outboxpgx.Enqueue(ctx, instrumentedTx{tx}, order("issued", nil))
+			objects := tx.LargeObjects()
+			_, objectErr := objects.Create(ctx, 0)
+			return errors.Join(batchErr, copyErr, rowsErr, enqueueErr, objectErr,
+				f.write(ctx, wrapped, fmt.Sprint(numbers)), tx.Commit(ctx))
+		})
+		equal(t, "effects", f.effects(), "[1 2 3] batch copy")
+	})
+}
+
+func TestAKeptConnectionOfPgxWritesNothingLater(t *testing.T) {
+	forEach(t, []string{"pgx"}, func(t *testing.T, f *fixture, c client) {
+		kept := make(chan *pgx.Conn, 1)
+		handleOnce(f, c, func(_ context.Context, tx transaction) error {
+			kept <- tx.handle.(pgx.Tx).Conn()
+			return nil
+		})
+		eventually(t, "the attempt is over", func() bool { return c.inUse() == 0 })
+		if _, err := (<-kept).Exec(t.Context(), insertEffect, f.name, "late"); err == nil {
+			t.Error("the connection is still open")
+		}
+	})
+}
+
+func TestAHandlerHasAllOfDatabaseSQL(t *testing.T) {
+	forEach(t, []string{"stdlib", "pq"}, func(t *testing.T, f *fixture, c client) {
+		want := describeRows(t.Context(), c.begin().handle.(*sql.Tx))
+		handleOnce(f, c, func(ctx context.Context, wrapped transaction) error {
+			tx := wrapped.handle.(*sql.Tx)
+			equal(t, "rows", describeRows(ctx, tx), want)
+			stmt, err := tx.PrepareContext(ctx, insertEffect+" RETURNING name")
+			if err != nil {
+				return err
+			}
+			var name string
+			err = stmt.QueryRow(f.name, sql.NullString{String: "prepared", Valid: true}).Scan(&name)
+			_, execErr := stmt.Exec(f.name, name+"_again")
+			if !errors.Is(tx.QueryRow("SELECT 1 WHERE false").Scan(new(int)), sql.ErrNoRows) {
+				t.Error("no ErrNoRows")
+			}
+			return errors.Join(err, execErr)
+		})
+		equal(t, "effects", f.effects(), "prepared prepared_again")
+	})
+}
+
+func describeRows(ctx context.Context, tx *sql.Tx) (text string) {
+	rows, err := tx.QueryContext(ctx, `SELECT n, 1.50::numeric(4, 2) AS price, '\x00ff'::bytea, NULL::varchar(3),
+		'{"a": 1}'::jsonb, '2000-01-01'::date, 1 / (3 - n) FROM generate_series(1, $1::integer) n`, 2)
+	if err != nil {
+		return err.Error()
+	}
+	columns, _ := rows.ColumnTypes()
+	values, targets := make([]any, len(columns)), make([]any, len(columns))
+	for i, column := range columns {
+		targets[i] = &values[i]
+		text += fmt.Sprintln(*column, column.ScanType())
+	}
+	for rows.Next() {
+		err := rows.Scan(targets...)
+		text += fmt.Sprintf("%#v %v\n", values, err)
+	}
+	return fmt.Sprint(text, rows.Err())
+}
+
+func TestAHandlerCopiesAndReadsSeveralResultsWithPq(t *testing.T) {
+	forEach(t, []string{"pq"}, func(t *testing.T, f *fixture, c client) {
+		handleOnce(f, c, func(ctx context.Context, wrapped transaction) error {
+			tx := wrapped.handle.(*sql.Tx)
+			rows, err := tx.QueryContext(ctx, "SELECT 'a'; SELECT 'b'")
+			if err != nil {
+				return err
+			}
+			var all, one string
+			for more := true; more; more = rows.NextResultSet() {
+				for rows.Next() && rows.Scan(&one) == nil {
+					all += one
+				}
+			}
+			stmt, err := tx.PrepareContext(ctx, "COPY effects (queue, name) FROM STDIN")
+			if err != nil {
+				return err
+			}
+			_, rowErr := stmt.ExecContext(ctx, f.name, all)
+			_, endErr := stmt.ExecContext(ctx)
+			return errors.Join(rowErr, endErr, stmt.Close())
+		})
+		equal(t, "effects", f.effects(), "ab")
+	})
+}
+
+func TestTxOfFindsOnlyTransactions(t *testing.T) {
+	type prepared struct{ Tx any }
+	tx := new(sql.Tx)
+	circle := &prepared{}
+	circle.Tx = circle
+	for _, handle := range []any{tx, struct{ *sql.Tx }{tx}, &prepared{tx}, &prepared{struct{ *sql.Tx }{tx}}} {
+		equal(t, fmt.Sprintf("%T", handle), outboxsql.TxOf(handle), tx)
+	}
+	for _, handle := range []any{nil, 1, new(sql.DB), (*prepared)(nil), &prepared{}, struct{ *prepared }{}, circle} {
+		_, err := outboxsql.Enqueue(t.Context(), outboxsql.TxOf(handle), order("placed", nil))
+		equal(t, fmt.Sprintf("%T", handle), err, outbox.ErrNoTransaction)
+	}
+	_, err := outboxpgx.Enqueue(t.Context(), nil, order("placed", nil))
+	equal(t, "a nil pgx.Tx", err, outbox.ErrNoTransaction)
+}
