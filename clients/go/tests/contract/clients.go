@@ -18,16 +18,16 @@ import (
 
 // client does each thing in the usual way of its driver.
 type client[Tx any] interface {
-	driver() outbox.Driver[Tx]
-	begin(ctx context.Context) (Tx, error)
-	commit(ctx context.Context, tx Tx) error
-	rollback(ctx context.Context, tx Tx) error
-	nested(ctx context.Context, tx Tx, work func(Tx) error) error
-	exec(ctx context.Context, tx Tx, query string, args ...any) error
-	execOnPool(ctx context.Context, query string, args ...any) error
-	// leaveUnread sends a query, and does not look at its results.
-	leaveUnread(ctx context.Context, tx Tx, query string) error
-	enqueue(ctx context.Context, tx Tx, event outbox.Outgoing) error
+	Driver() outbox.Driver[Tx]
+	Begin(ctx context.Context) (Tx, error)
+	Commit(ctx context.Context, tx Tx) error
+	Rollback(ctx context.Context, tx Tx) error
+	Nested(ctx context.Context, tx Tx, work func(Tx) error) error
+	Exec(ctx context.Context, tx Tx, query string, args ...any) error
+	ExecOnPool(ctx context.Context, query string, args ...any) error
+	// LeaveUnread sends a query, and does not look at its results.
+	LeaveUnread(ctx context.Context, tx Tx, query string) error
+	Enqueue(ctx context.Context, tx Tx, event outbox.Outgoing) error
 }
 
 func must[T any](value T, err error) T {
@@ -55,10 +55,10 @@ func openPgx(s settings) pgxClient {
 	return pgxClient{must(pgxpool.NewWithConfig(context.Background(), config))}
 }
 
-func (c pgxClient) driver() outbox.Driver[pgx.Tx]                 { return outboxpgx.New(c.pool) }
-func (c pgxClient) begin(ctx context.Context) (pgx.Tx, error)     { return c.pool.Begin(ctx) }
-func (c pgxClient) commit(ctx context.Context, tx pgx.Tx) error   { return tx.Commit(ctx) }
-func (c pgxClient) rollback(ctx context.Context, tx pgx.Tx) error { return deferred(tx.Rollback(ctx)) }
+func (c pgxClient) Driver() outbox.Driver[pgx.Tx]                 { return outboxpgx.New(c.pool) }
+func (c pgxClient) Begin(ctx context.Context) (pgx.Tx, error)     { return c.pool.Begin(ctx) }
+func (c pgxClient) Commit(ctx context.Context, tx pgx.Tx) error   { return tx.Commit(ctx) }
+func (c pgxClient) Rollback(ctx context.Context, tx pgx.Tx) error { return deferred(tx.Rollback(ctx)) }
 
 // deferred ignores what a deferred rollback returns after a commit.
 func deferred(err error) error {
@@ -68,26 +68,26 @@ func deferred(err error) error {
 	return err
 }
 
-func (c pgxClient) nested(ctx context.Context, tx pgx.Tx, work func(pgx.Tx) error) error {
+func (c pgxClient) Nested(ctx context.Context, tx pgx.Tx, work func(pgx.Tx) error) error {
 	return pgx.BeginFunc(ctx, tx, work)
 }
 
-func (c pgxClient) exec(ctx context.Context, tx pgx.Tx, query string, args ...any) error {
+func (c pgxClient) Exec(ctx context.Context, tx pgx.Tx, query string, args ...any) error {
 	_, err := tx.Exec(ctx, query, args...)
 	return err
 }
 
-func (c pgxClient) execOnPool(ctx context.Context, query string, args ...any) error {
+func (c pgxClient) ExecOnPool(ctx context.Context, query string, args ...any) error {
 	_, err := c.pool.Exec(ctx, query, args...)
 	return err
 }
 
-func (c pgxClient) leaveUnread(ctx context.Context, tx pgx.Tx, query string) error {
+func (c pgxClient) LeaveUnread(ctx context.Context, tx pgx.Tx, query string) error {
 	_, err := tx.Query(ctx, query)
 	return err
 }
 
-func (c pgxClient) enqueue(ctx context.Context, tx pgx.Tx, event outbox.Outgoing) error {
+func (c pgxClient) Enqueue(ctx context.Context, tx pgx.Tx, event outbox.Outgoing) error {
 	_, err := outboxpgx.Enqueue(ctx, tx, event)
 	return err
 }
@@ -96,8 +96,8 @@ type sqlClient struct{ db *sql.DB }
 
 func openSQL(s settings) sqlClient {
 	var db *sql.DB
-	switch {
-	case s.Client == "stdlib":
+	switch s.Client {
+	case "stdlib":
 		config := must(pgx.ParseConfig(s.url(s.Port)))
 		s.adjust(config)
 		db = stdlib.OpenDB(*config)
@@ -108,38 +108,38 @@ func openSQL(s settings) sqlClient {
 	return sqlClient{db}
 }
 
-func (c sqlClient) driver() outbox.Driver[*sql.Tx]               { return outboxsql.New(c.db) }
-func (c sqlClient) begin(ctx context.Context) (*sql.Tx, error)   { return c.db.BeginTx(ctx, nil) }
-func (c sqlClient) commit(_ context.Context, tx *sql.Tx) error   { return tx.Commit() }
-func (c sqlClient) rollback(_ context.Context, tx *sql.Tx) error { return deferred(tx.Rollback()) }
+func (c sqlClient) Driver() outbox.Driver[*sql.Tx]               { return outboxsql.New(c.db) }
+func (c sqlClient) Begin(ctx context.Context) (*sql.Tx, error)   { return c.db.BeginTx(ctx, nil) }
+func (c sqlClient) Commit(_ context.Context, tx *sql.Tx) error   { return tx.Commit() }
+func (c sqlClient) Rollback(_ context.Context, tx *sql.Tx) error { return deferred(tx.Rollback()) }
 
-func (c sqlClient) nested(ctx context.Context, tx *sql.Tx, work func(*sql.Tx) error) error {
-	err := c.exec(ctx, tx, "BEGIN")
+func (c sqlClient) Nested(ctx context.Context, tx *sql.Tx, work func(*sql.Tx) error) error {
+	err := c.Exec(ctx, tx, "BEGIN")
 	if err == nil {
 		err = work(tx)
 	}
 	if err != nil {
-		return errors.Join(err, c.exec(ctx, tx, "ROLLBACK"))
+		return errors.Join(err, c.Exec(ctx, tx, "ROLLBACK"))
 	}
-	return c.exec(ctx, tx, "COMMIT")
+	return c.Exec(ctx, tx, "COMMIT")
 }
 
-func (c sqlClient) exec(ctx context.Context, tx *sql.Tx, query string, args ...any) error {
+func (c sqlClient) Exec(ctx context.Context, tx *sql.Tx, query string, args ...any) error {
 	_, err := tx.ExecContext(ctx, query, args...)
 	return err
 }
 
-func (c sqlClient) execOnPool(ctx context.Context, query string, args ...any) error {
+func (c sqlClient) ExecOnPool(ctx context.Context, query string, args ...any) error {
 	_, err := c.db.ExecContext(ctx, query, args...)
 	return err
 }
 
-func (c sqlClient) leaveUnread(ctx context.Context, tx *sql.Tx, query string) error {
+func (c sqlClient) LeaveUnread(ctx context.Context, tx *sql.Tx, query string) error {
 	_, err := tx.QueryContext(ctx, query)
 	return err
 }
 
-func (c sqlClient) enqueue(ctx context.Context, tx *sql.Tx, event outbox.Outgoing) error {
+func (c sqlClient) Enqueue(ctx context.Context, tx *sql.Tx, event outbox.Outgoing) error {
 	_, err := outboxsql.Enqueue(ctx, tx, event)
 	return err
 }

@@ -104,7 +104,7 @@ func run[Tx any](s settings, c client[Tx]) error {
 }
 
 func (p *program[Tx]) newQueue(name string) *outbox.Queue[Tx] {
-	q := outbox.NewQueue(name, p.driver(), p.options())
+	q := outbox.NewQueue(name, p.Driver(), p.options())
 	p.register(q, nil)
 	if p.Parcels {
 		p.register(q, []step{{Do: "write", Text: "p"}}, outbox.OfAggregate("parcel"))
@@ -164,7 +164,7 @@ func (p *program[Tx]) startRival(ctx context.Context, first *outbox.Queue[Tx]) {
 	for !first.Alive() && ctx.Err() == nil {
 		time.Sleep(pollInterval)
 	}
-	rival := outbox.NewQueue(p.Queue, p.driver(), outbox.Options{IgnoreUnknown: true})
+	rival := outbox.NewQueue(p.Queue, p.Driver(), outbox.Options{IgnoreUnknown: true})
 	outbox.On(rival, "other", func(context.Context, Tx, outbox.Event[any]) error { return nil })
 	if err := rival.Run(ctx); err != nil {
 		emit(line{"refused": err.Error()})
@@ -193,7 +193,7 @@ func probe(q outbox.Prober) func() {
 }
 
 func (p *program[Tx]) listEvents(ctx context.Context) error {
-	tx, err := p.begin(ctx)
+	tx, err := p.Begin(ctx)
 	if err != nil {
 		return err
 	}
@@ -201,7 +201,7 @@ func (p *program[Tx]) listEvents(ctx context.Context) error {
 		event := outbox.Outgoing{
 			AggregateType: "order", AggregateID: p.Queue, Type: fmt.Sprint("step", n), Payload: line{"n": n},
 		}
-		if err := p.enqueue(ctx, tx, event); err != nil {
+		if err := p.Enqueue(ctx, tx, event); err != nil {
 			return err
 		}
 	}
@@ -214,5 +214,5 @@ func (p *program[Tx]) listEvents(ctx context.Context) error {
 		}
 		emit(line{"enqueued": listed})
 	}
-	return p.rollback(ctx, tx)
+	return p.Rollback(ctx, tx)
 }

@@ -109,35 +109,35 @@ func (h handling[Tx]) runInDatabase(ctx context.Context, s step) error {
 	case "write", "add":
 		return h.write(ctx, s.Text)
 	case "sql":
-		return h.exec(ctx, h.tx, s.Text)
+		return h.Exec(ctx, h.tx, s.Text)
 	case "commit":
-		return h.commit(ctx, h.tx)
+		return h.Commit(ctx, h.tx)
 	case "rollback":
-		return h.rollback(ctx, h.tx)
+		return h.Rollback(ctx, h.tx)
 	case "repository":
-		return h.nested(ctx, h.tx, func(tx Tx) error { return h.on(tx).list(ctx, s.Steps) })
+		return h.Nested(ctx, h.tx, func(tx Tx) error { return h.on(tx).list(ctx, s.Steps) })
 	case "enqueue":
-		return h.enqueue(ctx, h.tx, h.invoice(s.Text, struct{}{}))
+		return h.Enqueue(ctx, h.tx, h.invoice(s.Text, struct{}{}))
 	case "echo":
-		return h.enqueue(ctx, h.tx, h.invoice(s.Text, line{"value": h.event.Payload.Value}))
+		return h.Enqueue(ctx, h.tx, h.invoice(s.Text, line{"value": h.event.Payload.Value}))
 	case "enqueue_nan":
-		return h.enqueue(ctx, h.tx, h.invoice(s.Text, line{"value": math.NaN()}))
+		return h.Enqueue(ctx, h.tx, h.invoice(s.Text, line{"value": math.NaN()}))
 	case "derive":
-		return h.enqueue(ctx, h.tx, h.derived(s.Text))
+		return h.Enqueue(ctx, h.tx, h.derived(s.Text))
 	case "enqueue_outside":
 		// An enqueue on the pool does not compile. A transaction of its own is the nearest thing that does.
 		return h.inNewTransaction(ctx, []step{{Do: "enqueue", Text: s.Text}})
 	case "write_outside":
-		return h.execOnPool(ctx, insertEffect, h.effect(s.Text)...)
+		return h.ExecOnPool(ctx, insertEffect, h.effect(s.Text)...)
 	case "read_outside":
-		return h.execOnPool(ctx, "SELECT count(*) FROM effects")
+		return h.ExecOnPool(ctx, "SELECT count(*) FROM effects")
 	case "request":
 		outcome := make(chan error)
 		h.requests <- func() { outcome <- h.inNewTransaction(context.Background(), s.Steps) }
 		return <-outcome
 	case "lazy":
 		// A handler can return only an error. What comes nearest is a query that it leaves unread.
-		return h.leaveUnread(ctx, h.tx, "INSERT INTO strays DEFAULT VALUES RETURNING 1")
+		return h.LeaveUnread(ctx, h.tx, "INSERT INTO strays DEFAULT VALUES RETURNING 1")
 	}
 	return h.runInProcess(s)
 }
@@ -196,14 +196,14 @@ func (h handling[Tx]) all(ctx context.Context, steps []step) error {
 }
 
 func (h handling[Tx]) inNewTransaction(ctx context.Context, steps []step) error {
-	tx, err := h.begin(ctx)
+	tx, err := h.Begin(ctx)
 	if err != nil {
 		return err
 	}
 	if err := h.on(tx).list(ctx, steps); err != nil {
-		return errors.Join(err, h.rollback(ctx, tx))
+		return errors.Join(err, h.Rollback(ctx, tx))
 	}
-	return h.commit(ctx, tx)
+	return h.Commit(ctx, tx)
 }
 
 func (h handling[Tx]) effect(name string) []any {
@@ -211,7 +211,7 @@ func (h handling[Tx]) effect(name string) []any {
 }
 
 func (h handling[Tx]) write(ctx context.Context, name string) error {
-	return h.exec(ctx, h.tx, insertEffect, h.effect(name)...)
+	return h.Exec(ctx, h.tx, insertEffect, h.effect(name)...)
 }
 
 func (h handling[Tx]) invoice(eventType string, payload any) outbox.Outgoing {
