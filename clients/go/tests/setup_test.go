@@ -95,6 +95,8 @@ type fixture struct {
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{t: t, name: "q" + strings.ToLower(rand.Text())}
 	ask[string](t, "SELECT outbox.subscribe_queue('OUTBOX', $1)::text", f.name)
+	// The kit has a limit of queues.
+	t.Cleanup(func() { ask[int](t, "SELECT count(*) FROM outbox.unsubscribe('OUTBOX', $1, forget => true)", f.name) })
 	return f
 }
 
