@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 from uuid import uuid4
@@ -222,6 +223,21 @@ def test_a_worker_reads_many_functions_once_and_in_no_transaction(shop, monkeypa
     finally:
         shop.connection.execute("DROP SCHEMA many CASCADE")
     assert (open_transactions, seen) == ([0], [None] * 8)
+
+
+def test_a_worker_does_not_wait_for_the_applications_executor(shop):
+    queue, release = pg_outbox.psycopg.Queue(shop.queue, psycopg.connect), threading.Event()
+    queue.on("placed")(lambda event, connection: release.set())
+
+    async def work():
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+        busy = asyncio.create_task(asyncio.to_thread(release.wait, 20))
+        async with Worker(queue, until_idle=True) as worker:
+            await worker.wait()
+        return await busy
+
+    shop.put("1")
+    assert asyncio.run(work())
 
 
 def test_a_locked_table_that_a_function_reads_does_not_stop_the_worker(shop, functions):

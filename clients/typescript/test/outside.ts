@@ -265,6 +265,17 @@ function ofMeantWork() {
 	})
 }
 
+function behindPooler() {
+	for (const name of ['postgres', 'prisma'] as const) {
+		it(`${name}: refuses a setting through the root client behind PgBouncer`, { skip: !pooledUrl }, async t => {
+			const f = await Fixture.begin(t, kitUrl, clients[name], { url: pooledUrl! })
+
+			await assert.rejects(drain(f, (_, root) => f.send(root, lastingSetting(f))), /would outlast/)
+			assert.deepEqual(await settingOfSessions(f), ['', '', ''])
+		})
+	}
+}
+
 function ofPg() {
 	const poolOf = (max: number): Connect => url => onPool(new pg.Pool({ connectionString: url, max }))
 
@@ -528,6 +539,7 @@ export function outside(): void {
 		})
 	}
 	ofMeantWork()
+	behindPooler()
 	ofPg()
 	ofPostgres()
 	ofPrisma()

@@ -9,6 +9,7 @@ import math
 import re
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from .._core import sql
@@ -73,7 +74,9 @@ class Leftovers:
         while page := await fetch(sql.function_sources(last_oid, _PAGE)):
             sources.extend((name, source) for _, name, source in page)
             last_oid = max((oid for oid, *_ in page), key=int)
-        await asyncio.to_thread(self.learn, sources)
+        # The application can keep the loop's default executor busy.
+        with ThreadPoolExecutor(1) as executor:
+            await asyncio.wrap_future(executor.submit(self.learn, sources))
 
     def learn(self, sources: Iterable[Sequence[str]]) -> None:
         """Each row has a name, and code that the name can run."""

@@ -1,6 +1,5 @@
 """Notices a write that a plain hook leaves in the queue's scoped session after the commit. Nothing would commit it."""
 
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
@@ -30,7 +29,7 @@ class LateWrites:
         """close() drops the changes before any of its events. An error there would break Flask's teardown."""
         if session not in self._sessions:
             self._sessions.add(session)
-            session.close = partial(self._close, session, session.close)  # type: ignore[method-assign]
+            session.close = partial(self._close, session)  # type: ignore[method-assign]
 
     def check(self) -> None:
         """Call it after the last hook. Without Flask, the session can still be open."""
@@ -39,8 +38,8 @@ class LateWrites:
         if self._has_dropped:
             raise OutsideTransaction(_DROPPED)
 
-    def _close(self, session: Session, usual: Callable[[], None]) -> None:
+    def _close(self, session: Session) -> None:
         # If the transaction has failed, the hook has already seen that error.
         with suppress(SQLAlchemyError):
             self._has_dropped |= session.in_transaction() and (has_changes(session) or session.scalar(_HAS_WRITTEN))
-        usual()
+        type(session).close(session)
