@@ -29,7 +29,7 @@ func OnKind[T, Tx any](q *Queue[Tx], kind Kind[T], handle func(ctx context.Conte
 }
 
 // OnBatch is like [On], but the queue then handles up to [Options.BatchSize] messages in one transaction.
-// It never waits for a batch to fill.
+// It never waits for a batch to fill. All handlers of that queue must take batches, and they share the transaction.
 //
 // The handler gets each run of consecutive messages that match it, in order. Use [OrType] to keep several types in
 // one call. If a batch fails, its halves are tried, so that only the failing message loses an attempt.
@@ -131,6 +131,12 @@ func routesOf(eventType string, matches []Match) (routes []route, err error) {
 }
 
 func (q *Queue[Tx]) add(routes []route, h *handler[Tx]) error {
+	for _, other := range q.handlers {
+		if other.takesBatches != h.takesBatches {
+			return errors.New("a queue's handlers share a batch's transaction: register all of them with OnBatch, " +
+				"or give the batches a queue of their own")
+		}
+	}
 	if q.handlers == nil {
 		q.handlers = map[route]*handler[Tx]{}
 	}

@@ -18,6 +18,8 @@ import (
 
 func accept[T any](context.Context, pgx.Tx, outbox.Event[T]) error { return nil }
 
+func acceptBatch(context.Context, pgx.Tx, []outbox.Event[any]) error { return nil }
+
 func TestRunRefusesWhatCannotBeHonoured(t *testing.T) {
 	// The context has ended, so nothing connects.
 	ctx, cancel := context.WithCancel(t.Context())
@@ -42,6 +44,9 @@ func TestRunRefusesWhatCannotBeHonoured(t *testing.T) {
 	if err := withOptions(outbox.Options{}).Run(ctx); err != nil {
 		t.Fatal("a sound queue:", err)
 	}
+	mixed := outbox.NewQueue("q", outboxpgx.New(pool), outbox.Options{})
+	outbox.OnBatch(mixed, "paid", acceptBatch)
+	outbox.On(mixed, "placed", accept[any])
 	for name, q := range map[string]queue{
 		"a nil queue":         nil,
 		"a zero queue":        {},
@@ -57,6 +62,8 @@ func TestRunRefusesWhatCannotBeHonoured(t *testing.T) {
 		"a second handler":    with(func(q queue) { outbox.On(q, "paid", accept[any], outbox.OrType("placed")) }),
 		"a nil handler":       with(func(q queue) { outbox.On[any](q, "paid", nil) }),
 		"a nil batch handler": with(func(q queue) { outbox.OnBatch[any](q, "paid", nil) }),
+		"On, then OnBatch":    with(func(q queue) { outbox.OnBatch(q, "paid", acceptBatch) }),
+		"OnBatch, then On":    mixed,
 		"a nil hook":          with(func(q queue) { q.Use(nil) }),
 		"no aggregate type":   with(func(q queue) { outbox.OnKind(q, outbox.Kind[any]{Type: "paid"}, accept[any]) }),
 		"unexported fields":   with(func(q queue) { outbox.On(q, "paid", accept[struct{ cents int }]) }),

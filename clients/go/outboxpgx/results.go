@@ -4,11 +4,24 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgtype"
+
+	"pgoutbox.invalid/outbox/v2/internal/driver"
 )
+
+// guardedRows tell the seal if they hand out the bare connection.
+type guardedRows struct {
+	pgx.Rows
+	seal *driver.Seal
+}
+
+func (r guardedRows) Conn() *pgx.Conn {
+	r.seal.Expose()
+	return r.Rows.Conn()
+}
 
 // openRows tells the seal when the connection is free again. So do openRow and openBatch.
 type openRows struct {
-	pgx.Rows
+	guardedRows
 	done func()
 }
 
@@ -47,7 +60,13 @@ func (r *openRow) Scan(into ...any) error {
 
 type openBatch struct {
 	pgx.BatchResults
+	seal *driver.Seal
 	done func()
+}
+
+func (b *openBatch) Query() (pgx.Rows, error) {
+	rows, err := b.BatchResults.Query()
+	return guardedRows{rows, b.seal}, err
 }
 
 func (b *openBatch) Close() error {

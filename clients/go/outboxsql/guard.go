@@ -11,8 +11,8 @@ import (
 	"pgoutbox.invalid/outbox/v2/internal/driver"
 )
 
-var errCommit = fmt.Errorf("%w: a handler must not commit its *sql.Tx: return nil, and the worker commits",
-	outbox.ErrRefused)
+var errCommit = fmt.Errorf("%w: a handler must not commit its *sql.Tx: the worker does that. With GORM, replace "+
+	"Begin() and Commit() by Transaction(), because nothing is written after a Begin() in a handler", outbox.ErrRefused)
 
 // session is a *sql.Conn in a transaction, or a *sql.Tx.
 type session interface {
@@ -24,12 +24,13 @@ type session interface {
 // guard returns a transaction whose calls pass the seal, and then go to the session.
 // A *sql.Tx is a struct, which cannot be wrapped. So the seal lies below it, in a driver with one connection.
 func guard(inner session, seal *driver.Seal) (*sql.Tx, error) {
-	db := sql.OpenDB(&guardedConn{inner, seal})
+	savepoints := &savepoints{seal: seal}
+	db := sql.OpenDB(&guardedConn{inner, seal, savepoints})
 	tx, err := db.Begin()
 	if err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
-	seal.Handle = tx
+	seal.Handle, seal.Verify = tx, savepoints.verify
 	seal.Cleanup = func() {
 		// This closes the handler's statements and rows. The seal has ended, so it rolls nothing back.
 		_ = tx.Rollback()
@@ -40,8 +41,9 @@ func guard(inner session, seal *driver.Seal) (*sql.Tx, error) {
 
 // guardedConn is the connector, the driver, the connection and the transaction of a guard.
 type guardedConn struct {
-	inner session
-	seal  *driver.Seal
+	inner      session
+	seal       *driver.Seal
+	savepoints *savepoints
 }
 
 func (g *guardedConn) Connect(context.Context) (sqldriver.Conn, error) { return g, nil }
@@ -63,8 +65,10 @@ func (g *guardedConn) ExecContext(
 	ctx context.Context, query string, args []sqldriver.NamedValue,
 ) (result sqldriver.Result, err error) {
 	err = g.seal.Do(func() (err error) {
-		result, err = g.inner.ExecContext(ctx, query, valuesOf(args)...)
-		return err
+		if result, err = g.inner.ExecContext(ctx, query, valuesOf(args)...); err != nil {
+			return err
+		}
+		return g.savepoints.note(ctx, query)
 	}, query)
 	return result, err
 }
@@ -72,7 +76,8 @@ func (g *guardedConn) ExecContext(
 func (g *guardedConn) QueryContext(
 	ctx context.Context, query string, args []sqldriver.NamedValue,
 ) (sqldriver.Rows, error) {
-	return guardRows(g.seal, func() (*sql.Rows, error) {
+	note := func() error { return g.savepoints.note(ctx, query) }
+	return guardRows(g.seal, note, func() (*sql.Rows, error) {
 		return g.inner.QueryContext(ctx, query, valuesOf(args)...)
 	}, query)
 }
@@ -82,7 +87,7 @@ func (g *guardedConn) Prepare(query string) (sqldriver.Stmt, error) {
 }
 
 func (g *guardedConn) PrepareContext(ctx context.Context, query string) (sqldriver.Stmt, error) {
-	stmt := &guardedStmt{seal: g.seal}
+	stmt := &guardedStmt{query: query, seal: g.seal, savepoints: g.savepoints}
 	prepare := func() (err error) { stmt.inner, err = g.inner.PrepareContext(ctx, query); return err }
 	if err := g.seal.Do(prepare, query); err != nil {
 		return nil, err
@@ -101,8 +106,10 @@ func valuesOf(args []sqldriver.NamedValue) []any {
 }
 
 type guardedStmt struct {
-	inner *sql.Stmt
-	seal  *driver.Seal
+	inner      *sql.Stmt
+	query      string
+	seal       *driver.Seal
+	savepoints *savepoints
 }
 
 func (s *guardedStmt) Close() error  { return s.inner.Close() }
@@ -121,12 +128,15 @@ func (s *guardedStmt) ExecContext(
 	ctx context.Context, args []sqldriver.NamedValue,
 ) (result sqldriver.Result, err error) {
 	err = s.seal.Do(func() (err error) {
-		result, err = s.inner.ExecContext(ctx, valuesOf(args)...)
-		return err
+		if result, err = s.inner.ExecContext(ctx, valuesOf(args)...); err != nil {
+			return err
+		}
+		return s.savepoints.note(ctx, s.query)
 	})
 	return result, err
 }
 
 func (s *guardedStmt) QueryContext(ctx context.Context, args []sqldriver.NamedValue) (sqldriver.Rows, error) {
-	return guardRows(s.seal, func() (*sql.Rows, error) { return s.inner.QueryContext(ctx, valuesOf(args)...) })
+	note := func() error { return s.savepoints.note(ctx, s.query) }
+	return guardRows(s.seal, note, func() (*sql.Rows, error) { return s.inner.QueryContext(ctx, valuesOf(args)...) })
 }

@@ -20,13 +20,16 @@ type guardedRows struct {
 	hasNext bool  // The inner rows have moved on to another result set.
 }
 
-func guardRows(seal *driver.Seal, query func() (*sql.Rows, error), texts ...string) (sqldriver.Rows, error) {
+// guardRows calls note if the query has run.
+func guardRows(
+	seal *driver.Seal, note func() error, query func() (*sql.Rows, error), texts ...string,
+) (sqldriver.Rows, error) {
 	rows := &guardedRows{}
 	err := seal.Do(func() (err error) {
 		if rows.inner, err = query(); err != nil {
 			return err
 		}
-		if err = rows.describe(); err != nil {
+		if err = cmp.Or(note(), rows.describe()); err != nil {
 			return cmp.Or(rows.inner.Close(), err)
 		}
 		rows.done = seal.Reading()

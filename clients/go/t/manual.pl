@@ -81,10 +81,11 @@ sub check_fragments
 {
 	my ($test) = grep { /^func Test/m } @fragments;
 	my $number = 0;
+	my $parameters = 'ctx context.Context, pool *pgxpool.Pool, tx pgx.Tx, billing *outbox.Queue[pgx.Tx]';
 
 	write_source('main_test.go', $test);
 	write_source('block' . ++$number . '.go',
-		"func _(ctx context.Context, tx pgx.Tx, billing *outbox.Queue[pgx.Tx]) (err error) {\n$_\nreturn\n}")
+		"func _($parameters) (err error) {\n$_\nreturn\n}")
 	  foreach grep { $_ ne $test } @fragments;
 	check_commands('go build -o /dev/null', "the page's other $number blocks compile");
 

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -16,8 +17,8 @@ import (
 
 const insertEffect = "INSERT INTO effects (queue, name) VALUES ($1, $2)"
 
-// handleOnce fails the test unless the first attempt commits.
-func handleOnce(f *fixture, c client, handle func(context.Context, transaction) error) {
+// runFirstAttempt consumes one message. Its later attempts do nothing.
+func runFirstAttempt(f *fixture, c client, handle func(context.Context, transaction) error) {
 	f.put("a")
 	f.start(c.newQueue(f.name, f.options(outbox.Options{}), func(ctx context.Context, tx transaction, e event) error {
 		if e.Attempt > 1 {
@@ -26,6 +27,11 @@ func handleOnce(f *fixture, c client, handle func(context.Context, transaction) 
 		return handle(ctx, tx)
 	}))
 	f.awaitEmpty()
+}
+
+// handleOnce fails the test unless the first attempt commits.
+func handleOnce(f *fixture, c client, handle func(context.Context, transaction) error) {
+	runFirstAttempt(f, c, handle)
 	check(f.t, errors.Join(f.loggedErrors()...))
 }
 
@@ -59,15 +65,53 @@ func TestAHandlerHasAllOfPgx(t *testing.T) {
 }
 
 func TestAKeptConnectionOfPgxWritesNothingLater(t *testing.T) {
-	forEach(t, []string{"pgx"}, func(t *testing.T, f *fixture, c client) {
-		kept := make(chan *pgx.Conn, 1)
-		handleOnce(f, c, func(_ context.Context, tx transaction) error {
-			kept <- tx.handle.(pgx.Tx).Conn()
-			return nil
+	ofRows := func(rows pgx.Rows, _ error) *pgx.Conn {
+		defer rows.Close()
+		return rows.Conn()
+	}
+	for name, connOf := range map[string]func(context.Context, pgx.Tx) *pgx.Conn{
+		"transaction": func(_ context.Context, tx pgx.Tx) *pgx.Conn { return tx.Conn() },
+		"rows":        func(ctx context.Context, tx pgx.Tx) *pgx.Conn { return ofRows(tx.Query(ctx, "SELECT 1")) },
+		"batch": func(ctx context.Context, tx pgx.Tx) *pgx.Conn {
+			var batch pgx.Batch
+			batch.Queue("SELECT 1")
+			results := tx.SendBatch(ctx, &batch)
+			defer func() { _ = results.Close() }()
+			return ofRows(results.Query())
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			forEach(t, []string{"pgx"}, func(t *testing.T, f *fixture, c client) {
+				kept := make(chan *pgx.Conn, 1)
+				handleOnce(f, c, func(ctx context.Context, tx transaction) error {
+					kept <- connOf(ctx, tx.handle.(pgx.Tx))
+					return nil
+				})
+				eventually(t, "the attempt is over", func() bool { return c.inUse() == 0 })
+				if _, err := (<-kept).Exec(t.Context(), insertEffect, f.name, "late"); err == nil {
+					t.Error("the connection is still open")
+				}
+			})
 		})
-		eventually(t, "the attempt is over", func() bool { return c.inUse() == 0 })
-		if _, err := (<-kept).Exec(t.Context(), insertEffect, f.name, "late"); err == nil {
-			t.Error("the connection is still open")
+	}
+}
+
+func TestAPanicInTheSourceOfACopyFailsTheAttempt(t *testing.T) {
+	forEach(t, []string{"pgx"}, func(t *testing.T, _ *fixture, c client) {
+		for _, source := range []pgx.CopyFromSource{
+			pgx.CopyFromSlice(1, func(int) ([]any, error) { panic("boom in Values") }),
+			pgx.CopyFromFunc(func() ([]any, error) { panic("boom in Next") }),
+		} {
+			t.Run("", func(t *testing.T) {
+				f := newFixture(t)
+				runFirstAttempt(f, c, func(ctx context.Context, tx transaction) error {
+					_, err := tx.handle.(pgx.Tx).CopyFrom(ctx, pgx.Identifier{"effects"}, []string{"name"}, source)
+					return err
+				})
+				text := fmt.Sprint(f.loggedErrors())
+				equal(t, "the log has the panic", strings.Contains(text, "boom in"), true)
+				equal(t, "the log has its place", strings.Contains(text, "drivers_test.go"), true)
+			})
 		}
 	})
 }

@@ -146,10 +146,12 @@ func TestTypedHandlersGetTheirMessagesInOrder(t *testing.T) {
 			calls = append(calls, fmt.Sprint(len(events), " from ", events[0].Payload.Cents))
 			return nil
 		}, outbox.OrType("paid"))
-		outbox.OnKind(q, refunded, func(_ context.Context, _ pgx.Tx, e outbox.Event[total]) error {
-			calls = append(calls, fmt.Sprint("refund ", e.Payload.Cents))
+		outbox.OnBatch(q, "refunded", func(_ context.Context, _ pgx.Tx, events []outbox.Event[total]) error {
+			for _, e := range events {
+				calls = append(calls, fmt.Sprint("refund ", e.Payload.Cents))
+			}
 			return nil
-		})
+		}, outbox.OfAggregate("order"))
 		tx := c.begin().handle.(pgx.Tx)
 		check(t, outboxtest.Handle(t.Context(), q, tx, order("placed", total{1}), order("paid", total{2}),
 			refunded.New("42", total{3}), refunded.New("42", total{4}), order("placed", total{5})))

@@ -49,8 +49,9 @@ var (
 )
 
 // enqueue adds an event to a transaction of GORM. It refuses a *gorm.DB that is in none.
-func enqueue(tx *gorm.DB, event outbox.Outgoing) (string, error) {
-	return outboxsql.Enqueue(tx.Statement.Context, outboxsql.TxOf(tx.Statement.ConnPool), event)
+// With a handler's context, it also refuses any transaction but the handler's.
+func enqueue(ctx context.Context, tx *gorm.DB, event outbox.Outgoing) (string, error) {
+	return outboxsql.Enqueue(ctx, outboxsql.TxOf(tx.Statement.ConnPool), event)
 }
 
 // inTx returns a session of GORM that runs in the handler's transaction.
@@ -67,7 +68,7 @@ func placeOrder(ctx context.Context, db *gorm.DB, order Placed) (eventID string,
 		}
 		event := orderPlaced.New(strconv.Itoa(order.ID), order)
 		event.Headers = map[string]string{"ce-producer": "gorm"}
-		eventID, err = enqueue(tx, event)
+		eventID, err = enqueue(ctx, tx, event)
 		return err
 	})
 	return eventID, err
@@ -84,7 +85,7 @@ func makeInvoices(ctx context.Context, db *gorm.DB) error {
 		if err := session.Create(&Invoice{OrderID: e.Payload.ID, Total: e.Payload.Total.String()}).Error; err != nil {
 			return err
 		}
-		_, err := enqueue(session, invoiceIssued.New(e.AggregateID, Issued{Total: e.Payload.Total}))
+		_, err := enqueue(ctx, session, invoiceIssued.New(e.AggregateID, Issued{Total: e.Payload.Total}))
 		return err
 	})
 	return queue.Run(ctx)

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"gorm.io/gorm"
 	"pgoutbox.invalid/outbox/v2"
 	"pgoutbox.invalid/outbox/v2/outboxsql"
+	"pgoutbox.invalid/outbox/v2/outboxtest"
 
 	"examples/internal/fixture"
 )
@@ -34,7 +36,8 @@ func write(tx *gorm.DB, total string) error {
 	if err := tx.Create(&Invoice{OrderID: 1, Total: total}).Error; err != nil {
 		return err
 	}
-	_, err := enqueue(tx, outbox.Outgoing{AggregateType: "invoice", AggregateID: total, Type: "issued", Payload: total})
+	event := outbox.Outgoing{AggregateType: "invoice", AggregateID: total, Type: "issued", Payload: total}
+	_, err := enqueue(tx.Statement.Context, tx, event)
 	return err
 }
 
@@ -93,13 +96,68 @@ func TestAHandlerNestsTransactionsWithPrepareStmtAndAFullPool(t *testing.T) {
 	shop.Expect("SELECT count(*) FROM orders", "1")
 }
 
+// handleInTest returns the outcome of a handler that gets the root *gorm.DB and the session of its transaction.
+func handleInTest(t *testing.T, handle func(ctx context.Context, db, session *gorm.DB) error) error {
+	t.Helper()
+	db, pool := open(t, fixture.New(t), &gorm.Config{}, 2)
+	queue := outbox.NewQueue(fixture.Queue, outboxsql.New(pool), outbox.Options{})
+	outbox.OnKind(queue, orderPlaced, func(ctx context.Context, tx *sql.Tx, _ outbox.Event[Placed]) error {
+		return handle(ctx, db, inTx(ctx, db, tx))
+	})
+	tx, err := pool.Begin()
+	fixture.Check(t, err)
+	defer func() { fixture.Check(t, tx.Rollback()) }()
+	return outboxtest.Handle(t.Context(), queue, tx, orderPlaced.New("1", Placed{ID: 1, Total: "1"}))
+}
+
+func TestBeginAndCommitInAHandlerNameTheRemedy(t *testing.T) {
+	err := handleInTest(t, func(_ context.Context, _, session *gorm.DB) error {
+		tx := session.Begin()
+		tx.Create(&Invoice{OrderID: 1, Total: "1"})
+		tx.Commit()
+		return nil
+	})
+	if !errors.Is(err, outbox.ErrRefused) || !strings.Contains(err.Error(), "Transaction()") {
+		t.Errorf("got %v, want a refusal that names Transaction()", err)
+	}
+}
+
+func TestAHandlerCannotEnqueueInATransactionOfTheRoot(t *testing.T) {
+	err := handleInTest(t, func(ctx context.Context, db, _ *gorm.DB) error {
+		return db.Transaction(func(tx *gorm.DB) error {
+			_, err := enqueue(ctx, tx, invoiceIssued.New("1", Issued{Total: "1"}))
+			return err
+		})
+	})
+	if !errors.Is(err, outbox.ErrOutside) {
+		t.Errorf("got %v, want ErrOutside", err)
+	}
+}
+
+func TestANestedTransactionThatTimesOutFailsTheAttempt(t *testing.T) {
+	err := handleInTest(t, func(ctx context.Context, _, session *gorm.DB) error {
+		limited, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		_ = session.WithContext(limited).Transaction(func(tx *gorm.DB) error {
+			err := write(tx, "1")
+			<-limited.Done()
+			return errors.Join(err, limited.Err())
+		})
+		return write(session, "1")
+	})
+	if !errors.Is(err, outbox.ErrRefused) {
+		t.Errorf("got %v, want ErrRefused", err)
+	}
+}
+
 // hookedOrder enqueues its event in a hook.
 type hookedOrder Order
 
 func (hookedOrder) TableName() string { return "orders" }
 
 func (o *hookedOrder) BeforeCreate(tx *gorm.DB) error {
-	_, err := enqueue(tx, outbox.Outgoing{AggregateType: "hooked", AggregateID: o.Total, Type: "placed", Payload: o})
+	event := outbox.Outgoing{AggregateType: "hooked", AggregateID: o.Total, Type: "placed", Payload: o}
+	_, err := enqueue(tx.Statement.Context, tx, event)
 	return err
 }
 

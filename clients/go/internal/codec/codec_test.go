@@ -91,6 +91,9 @@ func TestDecodeKeepsValues(t *testing.T) {
 	decodes(t, `{"cents": 0}`, placed{})
 	decodes(t, `{"cents": 0}`, &placed{})
 	decodes(t, `{}`, optional{})
+	decodes(t, `{"note": null}`, optional{})
+	decodes(t, `{"note": null}`, struct{ Note *string }{})
+	decodes(t, `{"cents": 0, "note": null}`, placed{})
 	decodes(t, `{"a": 1}`, struct{}{})
 	decodes(t, `null`, struct{}{})
 	decodes(t, `null`, []int(nil))
@@ -99,6 +102,7 @@ func TestDecodeKeepsValues(t *testing.T) {
 
 func TestDecodeRefusesAPayloadThatFillsNothing(t *testing.T) {
 	bodies := []string{`null`, `{}`, `{"total": 5}`, `[]`, `{"cents": "5"}`, `{"cents": 1.5}`, `{"cents": 1} 2`, ``}
+	bodies = append(bodies, `{"cents": null}`, `{"cents": null, "total": 5}`)
 	refuses[placed](t, bodies...)
 	refuses[*placed](t, bodies...)
 	refuses[int](t, `null`)

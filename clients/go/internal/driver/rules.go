@@ -10,9 +10,13 @@ import (
 
 // These match the output of skeleton().
 var (
-	toSavepoint    = regexp.MustCompile(`^rollback (work |transaction )?to\b`)
-	localSetting   = regexp.MustCompile(`^set (local|transaction|constraints) `)
-	temporary      = regexp.MustCompile(`^create ((or|replace|global|local) )*temp(orary)? `)
+	toSavepoint  = regexp.MustCompile(`^rollback (work |transaction )?to\b`)
+	localSetting = regexp.MustCompile(`^set (local|transaction|constraints) `)
+	temporary    = regexp.MustCompile(`^create ((or|replace|global|local) )*temp(orary)? `)
+	inTempSchema = regexp.MustCompile(
+		`^create (or replace )?((unlogged|recursive|materialized|foreign) )?\w+ (if not exists )?pg_temp ?\.`)
+	intoTemporary = regexp.MustCompile(
+		`\b(insert |merge )?into (((global|local) )?temp(orary)?[ ?]|(unlogged )?(table )?pg_temp ?\.)`)
 	advisoryLock   = regexp.MustCompile(`\bpg_(try_)?advisory_lock(_shared)? ?\(`)
 	setConfig      = regexp.MustCompile(`\bset_config ?\(`)
 	endsWithIsTrue = regexp.MustCompile(`, ?true ?$`)
@@ -22,6 +26,7 @@ var (
 // The library cannot undo the latter: the pool is the application's, and a reset would also drop what that has set.
 func checkText(text string) error {
 	isInFunction := false
+	text = strings.ReplaceAll(text, `"pg_temp"`, " pg_temp ") // The skeleton would hide a quoted name.
 	for statement := range strings.SplitSeq(skeleton(text), ";") {
 		statement = strings.TrimSpace(statement)
 		if isInFunction {
@@ -56,11 +61,13 @@ func leftover(verb, statement string) (what, remedy string) {
 	switch {
 	case verb == "set" && !localSetting.MatchString(statement):
 		return "a plain SET", "use SET LOCAL"
+	case verb == "reset":
+		return "RESET", "use SET LOCAL, with the value that you need"
 	case verb == "listen":
 		return "LISTEN", "listen on a connection of your own"
 	case verb == "declare" && strings.Contains(statement, " with hold for"):
 		return "a cursor WITH HOLD", "leave out WITH HOLD"
-	case verb == "create" && temporary.MatchString(statement) && !strings.Contains(statement, "on commit drop"):
+	case makesTemporary(verb, statement) && !strings.Contains(statement, "on commit drop"):
 		return "a temporary object", "use a temporary table with ON COMMIT DROP"
 	case strings.Contains(statement, "advisory_lock") && advisoryLock.MatchString(statement):
 		return "a session's advisory lock", "use pg_advisory_xact_lock() or pg_try_advisory_xact_lock()"
@@ -68,6 +75,18 @@ func leftover(verb, statement string) (what, remedy string) {
 		return "set_config()", "write true as its last argument, in the text of the SQL"
 	}
 	return "", ""
+}
+
+func makesTemporary(verb, statement string) bool {
+	if verb == "create" {
+		return temporary.MatchString(statement) || inTempSchema.MatchString(statement)
+	}
+	if verb == "insert" || !strings.Contains(statement, "into ") {
+		return false
+	}
+	// The INTO of a SELECT follows no verb.
+	into := intoTemporary.FindStringSubmatch(statement)
+	return into != nil && into[1] == ""
 }
 
 // hasLastingSetConfig counts a parameter or an expression as false.

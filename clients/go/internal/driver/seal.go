@@ -27,6 +27,8 @@ type Seal struct {
 	Handle any
 	// Cleanup is set by an adapter that has something to free after End. It may use the connection.
 	Cleanup func()
+	// Verify is set by an adapter that can find a reason against the commit. End calls it, unless a call is running.
+	Verify func() error
 
 	turn sync.Mutex // is held during a call
 
@@ -136,6 +138,9 @@ func (s *Seal) End() Ending {
 	ending := Ending{Refusal: s.refusal, IsBusy: s.calls > 0 || s.isReading, IsExposed: s.isExposed}
 	if ending.IsBusy && ending.Refusal == nil {
 		ending.Refusal = errUnfinished
+	}
+	if ending.Refusal == nil && s.Verify != nil {
+		ending.Refusal = s.Verify()
 	}
 	s.refusal = errEnded
 	return ending
