@@ -3,6 +3,7 @@
 // A SIZE of 0 leaves the worker's options at their defaults, and tolerates warnings.
 import { Outbox } from 'pg-outbox-client-released'
 import { pgAdapter } from 'pg-outbox-client-released/pg'
+import { workBare } from './bare.mjs'
 import { applyEffect, applyEffects, openOutbox, openPool } from './common.mjs'
 
 const [queue, kind] = process.argv.slice(2)
@@ -14,7 +15,7 @@ if (kind === 'hooked') options.hooks = [(_events, _tx, next) => next()]
 if (size === 0) options.logger = { warn: () => {}, error: console.error }
 
 if (kind === 'bare') {
-	await import('./bare.mjs')
+	workBare(queue)
 } else if (kind === 'batches') {
 	const handle = (messages, db) => applyEffects(db, messages.map(message => message.payload))
 	const outbox = openOutbox(openPool(8), library, options)
