@@ -75,8 +75,10 @@ class Leftovers:
             sources.extend((name, source) for _, name, source in page)
             last_oid = max((oid for oid, *_ in page), key=int)
         # The application can keep the loop's default executor busy.
-        with ThreadPoolExecutor(1) as executor:
-            await asyncio.wrap_future(executor.submit(self.learn, sources))
+        executor = ThreadPoolExecutor(1)
+        learned = executor.submit(self.learn, sources)
+        executor.shutdown(wait=False)
+        await asyncio.wrap_future(learned)
 
     def learn(self, sources: Iterable[Sequence[str]]) -> None:
         """Each row has a name, and code that the name can run."""

@@ -1,5 +1,6 @@
 """Notices a write that a plain hook leaves in the queue's scoped session after the commit. Nothing would commit it."""
 
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
@@ -29,7 +30,9 @@ class LateWrites:
         """close() drops the changes before any of its events. An error there would break Flask's teardown."""
         if session not in self._sessions:
             self._sessions.add(session)
-            session.close = partial(self._close, session)  # type: ignore[method-assign]
+            # A session can outlast its attempt, and its wrappers must not pile up.
+            usual = vars(session).setdefault("_close_without_outbox", session.close)
+            session.close = partial(self._close, session, usual)  # type: ignore[method-assign]
 
     def check(self) -> None:
         """Call it after the last hook. Without Flask, the session can still be open."""
@@ -38,8 +41,8 @@ class LateWrites:
         if self._has_dropped:
             raise OutsideTransaction(_DROPPED)
 
-    def _close(self, session: Session) -> None:
+    def _close(self, session: Session, usual: Callable[[], None]) -> None:
         # If the transaction has failed, the hook has already seen that error.
         with suppress(SQLAlchemyError):
             self._has_dropped |= session.in_transaction() and (has_changes(session) or session.scalar(_HAS_WRITTEN))
-        type(session).close(session)
+        usual()
