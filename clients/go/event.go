@@ -78,7 +78,7 @@ func (m Message) DeriveID(label string) string {
 // Event is a message with its decoded payload. Each call of a handler gets a fresh one.
 //
 // The payload is read with encoding/json, and a number in an any becomes a json.Number. The attempt fails with
-// [ErrPayload] if the payload does not fit, or fills nothing of a struct. A T of []byte gets the body as it is.
+// [ErrPayload] if the payload does not fit, or names no field of a struct. A T of []byte gets the body as it is.
 type Event[T any] struct {
 	Message
 	Payload T

@@ -134,7 +134,8 @@ func (q *Queue[Tx]) add(routes []route, h *handler[Tx]) error {
 	for _, other := range q.handlers {
 		if other.takesBatches != h.takesBatches {
 			return errors.New("a queue's handlers share a batch's transaction: register all of them with OnBatch, " +
-				"or give the batches a queue of their own")
+				"and loop over the events where you need single ones. A second queue would lose the order " +
+				"between an aggregate's event types")
 		}
 	}
 	if q.handlers == nil {

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
 	"time"
 
@@ -47,6 +48,9 @@ func TestRunRefusesWhatCannotBeHonoured(t *testing.T) {
 	mixed := outbox.NewQueue("q", outboxpgx.New(pool), outbox.Options{})
 	outbox.OnBatch(mixed, "paid", acceptBatch)
 	outbox.On(mixed, "placed", accept[any])
+	if err := mixed.Run(ctx); err == nil || !strings.Contains(err.Error(), "order") {
+		t.Errorf("got %v, want advice that keeps an aggregate's order", err)
+	}
 	for name, q := range map[string]queue{
 		"a nil queue":         nil,
 		"a zero queue":        {},

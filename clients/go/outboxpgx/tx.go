@@ -3,12 +3,11 @@ package outboxpgx
 import (
 	"cmp"
 	"context"
-	"fmt"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"pgoutbox.invalid/outbox/v2"
 	"pgoutbox.invalid/outbox/v2/internal/driver"
 )
 
@@ -19,14 +18,12 @@ type guardedTx struct {
 	conn  *pgx.Conn
 	outer *guardedTx // is nil unless this is a savepoint
 
-	// The seal's turn guards these.
-	calls    int // through this handle, or one inside it
-	before   int // the whole transaction's calls when the savepoint began
-	isClosed bool
-}
+	goroutine string // that has begun the savepoint
 
-var errSharedSavepoint = fmt.Errorf("%w: the rollback of a savepoint covers a statement of an outer transaction: "+
-	"while a savepoint is open, send all statements through it", outbox.ErrRefused)
+	// The seal's turn guards these.
+	open     []*guardedTx // All open savepoints are listed in the handler's transaction.
+	isShared bool         // Another goroutine may have written past this savepoint's handle.
+}
 
 type sealQuestion struct{}
 
@@ -40,10 +37,15 @@ func sealOf(ctx context.Context, tx pgx.Tx) (seal *driver.Seal) {
 	return seal
 }
 
+// do marks the savepoints of other goroutines whose rollback would erase this call. One without texts is a copy.
 func (g *guardedTx) do(call func() error, texts ...string) error {
+	mayWrite := func(text string) bool { return !driver.OnlyReads(text) }
 	return g.inTurn(func() error {
-		for handle := g; handle != nil; handle = handle.outer {
-			handle.calls++
+		for _, savepoint := range g.root().open {
+			if !g.isInside(savepoint) && savepoint.goroutine != driver.GoroutineID() &&
+				(texts == nil || slices.ContainsFunc(texts, mayWrite)) {
+				savepoint.isShared = true
+			}
 		}
 		return call()
 	}, texts...)
@@ -59,18 +61,34 @@ func (g *guardedTx) inTurn(call func() error, texts ...string) error {
 	}, texts...)
 }
 
-func (g *guardedTx) allCalls() int {
+func (g *guardedTx) root() *guardedTx {
 	if g.outer != nil {
-		return g.outer.allCalls()
+		return g.outer.root()
 	}
-	return g.calls
+	return g
+}
+
+func (g *guardedTx) isInside(savepoint *guardedTx) bool {
+	return g == savepoint || g.outer != nil && g.outer.isInside(savepoint)
+}
+
+// closeSavepoint forgets the savepoint and the later ones, as PostgreSQL does. It reports whether it was open.
+func (g *guardedTx) closeSavepoint() bool {
+	root := g.root()
+	i := slices.Index(root.open, g)
+	if i >= 0 {
+		root.open = root.open[:i]
+	}
+	return i >= 0
 }
 
 func (g *guardedTx) Begin(ctx context.Context) (pgx.Tx, error) {
-	savepoint := &guardedTx{seal: g.seal, conn: g.conn, outer: g}
-	err := g.do(func() (err error) {
-		savepoint.before = g.allCalls()
-		savepoint.Tx, err = g.Tx.Begin(ctx)
+	savepoint := &guardedTx{seal: g.seal, conn: g.conn, outer: g, goroutine: driver.GoroutineID()}
+	err := g.inTurn(func() (err error) {
+		if savepoint.Tx, err = g.Tx.Begin(ctx); err == nil {
+			root := g.root()
+			root.open = append(root.open, savepoint)
+		}
 		return err
 	})
 	if err != nil {
@@ -88,17 +106,16 @@ func (g *guardedTx) Commit(ctx context.Context) error {
 		if err := ctx.Err(); err != nil {
 			return cmp.Or(g.rollBackSavepoint(ctx), err)
 		}
-		g.isClosed = true
+		g.closeSavepoint()
 		return g.Tx.Commit(context.WithoutCancel(ctx))
 	})
 }
 
 // rollBackSavepoint detaches the context. With one that has ended, pgx would send nothing, and the writes would stay.
 func (g *guardedTx) rollBackSavepoint(ctx context.Context) error {
-	if !g.isClosed && g.allCalls() != g.before+g.calls {
-		return g.seal.Refuse(errSharedSavepoint)
+	if g.closeSavepoint() && g.isShared {
+		return g.seal.Refuse(driver.ErrSharedSavepoint)
 	}
-	g.isClosed = true
 	return g.Tx.Rollback(context.WithoutCancel(ctx))
 }
 
@@ -122,7 +139,7 @@ func (g *guardedTx) Exec(ctx context.Context, sql string, args ...any) (tag pgco
 }
 
 func (g *guardedTx) Prepare(ctx context.Context, name, sql string) (d *pgconn.StatementDescription, err error) {
-	err = g.do(func() (err error) { d, err = g.Tx.Prepare(ctx, name, sql); return err }, sql)
+	err = g.inTurn(func() (err error) { d, err = g.Tx.Prepare(ctx, name, sql); return err }, sql)
 	return d, err
 }
 

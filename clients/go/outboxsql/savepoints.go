@@ -4,27 +4,21 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime"
 	"slices"
-	"strings"
 
 	"pgoutbox.invalid/outbox/v2"
 	"pgoutbox.invalid/outbox/v2/internal/driver"
 )
 
-var (
-	errSharedSavepoint = fmt.Errorf("%w: the rollback of a savepoint covers a statement of another goroutine: "+
-		"use the transaction in one goroutine", outbox.ErrRefused)
-	errLostRollback = fmt.Errorf("%w: the context of an open savepoint has failed, so database/sql would not send "+
-		"its rollback: give the savepoint, or GORM's Transaction(), the handler's context, and limit only the "+
-		"calls inside it", outbox.ErrRefused)
-)
+var errLostRollback = fmt.Errorf("%w: the context of an open savepoint has failed, so database/sql would not send "+
+	"its rollback: give the savepoint, or GORM's Transaction(), the handler's context, and limit only the "+
+	"calls inside it", outbox.ErrRefused)
 
 // savepoints follows those of a handler. The seal keeps its calls apart.
 type savepoints struct {
 	seal      *driver.Seal
 	open      []savepoint
-	goroutine string // of the last statement
+	goroutine string // of the last statement that was no read
 	switches  int    // how often that has changed
 }
 
@@ -37,10 +31,10 @@ type savepoint struct {
 // note is for a text that has run. It fails the attempt if a rollback has erased the work of another goroutine.
 func (s *savepoints) note(ctx context.Context, text string) error {
 	commands := driver.SavepointCommands(text)
-	if len(commands) == 0 && len(s.open) == 0 {
+	if len(commands) == 0 && (len(s.open) == 0 || driver.OnlyReads(text)) {
 		return nil
 	}
-	if current := goroutineID(); current != s.goroutine {
+	if current := driver.GoroutineID(); current != s.goroutine {
 		s.goroutine = current
 		s.switches++
 	}
@@ -53,7 +47,7 @@ func (s *savepoints) note(ctx context.Context, text string) error {
 			// The later ones stay, because this keeps the writes that their lost rollback has left.
 			s.open = slices.Delete(s.open, i, i+1)
 		case s.open[i].switches != s.switches:
-			return s.seal.Refuse(errSharedSavepoint)
+			return s.seal.Refuse(driver.ErrSharedSavepoint)
 		default:
 			s.open = s.open[:i+1]
 			s.open[i].ctx = nil
@@ -83,11 +77,4 @@ func (s *savepoints) verify() error {
 		}
 	}
 	return nil
-}
-
-// goroutineID is all that tells the users of a *sql.Tx apart. A stack begins with "goroutine 7 [running]:".
-func goroutineID() string {
-	head := make([]byte, 32)
-	id, _, _ := strings.Cut(string(head[:runtime.Stack(head, false)]), " [")
-	return id
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"pgoutbox.invalid/outbox/v2"
+	"pgoutbox.invalid/outbox/v2/outboxpgx"
 )
 
 // nest runs work in a savepoint: with pgx's own call, or with the statements of GORM's Transaction().
@@ -81,17 +82,77 @@ func TestALostRollbackHidesNoOutcomeOfTheHandler(t *testing.T) {
 	})
 }
 
+// rollBackOver rolls a savepoint back after another goroutine has used the outer transaction.
+func rollBackOver(ctx context.Context, tx transaction, work func() error) (err error) {
+	_ = nest(ctx, tx, "optional", func(transaction) error {
+		var other sync.WaitGroup
+		other.Go(func() { err = work() })
+		other.Wait()
+		return io.EOF
+	})
+	return err
+}
+
 func TestARollbackOfAnotherGoroutinesWriteFailsTheAttempt(t *testing.T) {
-	forEach(t, drivers, func(t *testing.T, f *fixture, c client) {
-		expectRefusal(f, c, "savepoint", func(ctx context.Context, tx transaction) (err error) {
-			_ = nest(ctx, tx, "optional", func(transaction) error {
-				var other sync.WaitGroup
-				other.Go(func() { err = f.write(ctx, tx, "needed") })
-				other.Wait()
-				return io.EOF
-			})
+	for name, write := range map[string]func(context.Context, *fixture, transaction) error{
+		"INSERT": func(ctx context.Context, f *fixture, tx transaction) error { return f.write(ctx, tx, "needed") },
+		"Enqueue": func(ctx context.Context, _ *fixture, tx transaction) error {
+			_, err := tx.enqueue(ctx, order("needed", nil))
 			return err
+		},
+		"in a savepoint": func(ctx context.Context, f *fixture, tx transaction) error {
+			return nest(ctx, tx, "own", func(inner transaction) error { return f.write(ctx, inner, "needed") })
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			forEach(t, drivers, func(t *testing.T, f *fixture, c client) {
+				expectRefusal(f, c, "savepoint", func(ctx context.Context, tx transaction) error {
+					return rollBackOver(ctx, tx, func() error { return write(ctx, f, tx) })
+				})
+			})
 		})
+	}
+}
+
+func TestARollbackOverAnotherGoroutinesReadPasses(t *testing.T) {
+	forEach(t, drivers, func(t *testing.T, f *fixture, c client) {
+		handleOnce(f, c, func(ctx context.Context, tx transaction) error {
+			read := func() error { return tx.exec(ctx, "SELECT count(*) FROM effects WHERE queue IN ($1)", f.name) }
+			return errors.Join(rollBackOver(ctx, tx, read), f.write(ctx, tx, "kept"))
+		})
+		equal(t, "effects", f.effects(), "kept")
+	})
+}
+
+func TestASavepointCoversTheOuterTransactionOfItsGoroutine(t *testing.T) {
+	forEach(t, drivers, func(t *testing.T, f *fixture, c client) {
+		handleOnce(f, c, func(ctx context.Context, tx transaction) error {
+			err := nest(ctx, tx, "optional", func(transaction) error {
+				return errors.Join(f.write(ctx, tx, "undone"), tx.exec(ctx, "SELECT 1 / 0"))
+			})
+			if err == nil || !strings.Contains(err.Error(), "division by zero") {
+				t.Errorf("got %v, want the statement's own error", err)
+			}
+			return f.write(ctx, tx, "kept")
+		})
+		equal(t, "effects", f.effects(), "kept")
+	})
+}
+
+func TestAHandlerSnoozesInsideASavepointOfAHook(t *testing.T) {
+	forEach(t, []string{"pgx"}, func(t *testing.T, f *fixture, _ client) {
+		q := outbox.NewQueue(f.name, outboxpgx.New(admin), f.options(outbox.Options{Concurrency: 1}))
+		q.Use(func(ctx context.Context, tx pgx.Tx, _ []outbox.Message, next func(context.Context) error) error {
+			return pgx.BeginFunc(ctx, tx, func(pgx.Tx) error { return next(ctx) })
+		})
+		outbox.On(q, "run", func(ctx context.Context, tx pgx.Tx, _ event) error {
+			return errors.Join(f.write(ctx, wrapPgx(tx), "undone"), outbox.Snooze(time.Hour))
+		})
+		f.put("a")
+		f.start(q)
+		eventually(t, "the attempt is over", func() bool { return f.count("failed_at IS NOT NULL") == 1 })
+		equal(t, "snoozed messages", f.count("attempts = 0 AND due_at > now() + '50 min'"), 1)
+		equal(t, "effects", f.effects(), "")
 	})
 }
 

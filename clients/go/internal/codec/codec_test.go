@@ -100,9 +100,20 @@ func TestDecodeKeepsValues(t *testing.T) {
 	decodes(t, "\xff no JSON", []byte("\xff no JSON"))
 }
 
+func TestANullNamesAFieldLikeAnyValue(t *testing.T) {
+	type edited struct {
+		Name string  `json:"name"`
+		Note *string `json:"note,omitempty"`
+	}
+	decodes(t, `{"note": null}`, edited{})
+	decodes(t, `{"id": 7, "note": null}`, edited{})
+	decodes(t, `{"id": 7, "assignee": null}`, struct{ Assignee string }{})
+	decodes(t, `{"cents": null}`, placed{})
+}
+
 func TestDecodeRefusesAPayloadThatFillsNothing(t *testing.T) {
 	bodies := []string{`null`, `{}`, `{"total": 5}`, `[]`, `{"cents": "5"}`, `{"cents": 1.5}`, `{"cents": 1} 2`, ``}
-	bodies = append(bodies, `{"cents": null}`, `{"cents": null, "total": 5}`)
+	bodies = append(bodies, `{"total": null}`)
 	refuses[placed](t, bodies...)
 	refuses[*placed](t, bodies...)
 	refuses[int](t, `null`)

@@ -8,8 +8,6 @@ import (
 	"fmt"
 	"io"
 	"reflect"
-	"slices"
-	"strings"
 	"unicode/utf8"
 
 	"pgoutbox.invalid/outbox/v2/internal/core"
@@ -92,49 +90,29 @@ func checkFilled(v reflect.Value, body []byte) error {
 		return nil
 	case string(bytes.TrimSpace(body)) == "null":
 		return errors.New("it is null")
-	case kind == reflect.Struct && !decodesItself(v.Type()) && !fillsAField(v, body):
-		return errors.New("it fills none of that type's fields")
+	case kind == reflect.Struct && !decodesItself(v.Type()) && !namesAField(v, body):
+		return errors.New("it has none of that type's fields")
 	}
 	return nil
 }
 
-// fillsAField also accepts a payload without values, such as {} or {"note": null}, if the zero struct is sent so.
-func fillsAField(zero reflect.Value, body []byte) bool {
+// namesAField also accepts the empty object if that is what the zero struct is sent as.
+func namesAField(zero reflect.Value, body []byte) bool {
 	var members map[string]json.RawMessage
 	if json.Unmarshal(body, &members) != nil {
 		return false
 	}
-	var nulls []string
-	for name, value := range members {
-		switch {
-		case !hasField(zero.Type(), name):
-		case string(value) == "null":
-			nulls = append(nulls, name)
-		default:
+	if len(members) == 0 {
+		encoded, err := json.Marshal(zero.Interface())
+		return err == nil && string(encoded) == "{}"
+	}
+	for name := range members {
+		probe, _ := json.Marshal(map[string]any{name: nil}) // A string and nil cannot fail.
+		decoder := json.NewDecoder(bytes.NewReader(probe))
+		decoder.DisallowUnknownFields()
+		if decoder.Decode(reflect.New(zero.Type()).Interface()) == nil {
 			return true
 		}
 	}
-	return (len(members) == 0 || len(nulls) > 0) && isSentWith(zero, nulls)
-}
-
-func hasField(t reflect.Type, name string) bool {
-	probe, _ := json.Marshal(map[string]any{name: nil}) // A string and nil cannot fail.
-	decoder := json.NewDecoder(bytes.NewReader(probe))
-	decoder.DisallowUnknownFields()
-	return decoder.Decode(reflect.New(t).Interface()) == nil
-}
-
-// isSentWith reports whether a struct is encoded as {}, or with null for one of these names.
-func isSentWith(v reflect.Value, nulls []string) bool {
-	var members map[string]json.RawMessage
-	if encoded, err := json.Marshal(v.Interface()); err != nil || json.Unmarshal(encoded, &members) != nil {
-		return false
-	}
-	for name, value := range members {
-		isNamed := func(null string) bool { return strings.EqualFold(null, name) }
-		if string(value) == "null" && slices.ContainsFunc(nulls, isNamed) {
-			return true
-		}
-	}
-	return len(members) == 0
+	return false
 }

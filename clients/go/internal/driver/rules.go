@@ -62,7 +62,7 @@ func leftover(verb, statement string) (what, remedy string) {
 	case verb == "set" && !localSetting.MatchString(statement):
 		return "a plain SET", "use SET LOCAL"
 	case verb == "reset":
-		return "RESET", "use SET LOCAL, with the value that you need"
+		return "RESET", "use SET LOCAL ROLE NONE for the role, or SET LOCAL with the value that you need"
 	case verb == "listen":
 		return "LISTEN", "listen on a connection of your own"
 	case verb == "declare" && strings.Contains(statement, " with hold for"):

@@ -2,6 +2,7 @@ package driver
 
 import (
 	"errors"
+	"strings"
 	"testing"
 
 	"pgoutbox.invalid/outbox/v2/internal/core"
@@ -41,10 +42,43 @@ func TestTextsThatEndOrOutlastTheTransactionAreRefused(t *testing.T) {
 	}
 }
 
+func TestTheRefusalOfResetRoleNamesItsRemedy(t *testing.T) {
+	const remedy = "SET LOCAL ROLE NONE"
+	if err := checkText("RESET ROLE"); err == nil || !strings.Contains(err.Error(), remedy) {
+		t.Errorf("got %v", err)
+	}
+	if err := checkText(remedy); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestOtherTextsPass(t *testing.T) {
 	for _, text := range acceptedTexts {
 		if err := checkText(text); err != nil {
 			t.Errorf("%q: got %v", text, err)
+		}
+	}
+}
+
+func TestOnlyAPlainQueryCountsAsARead(t *testing.T) {
+	for text, want := range map[string]bool{
+		`SELECT * FROM "users" WHERE ("id" = $1) AND (updated_at < now());`: true,
+		"WITH a AS (SELECT count(*) FROM t) SELECT 'f(1); DELETE' FROM a":   true,
+
+		"INSERT INTO t VALUES (1)":                      false,
+		"SELECT 1; TRUNCATE t":                          false,
+		"WITH a AS (DELETE FROM t RETURNING 1) TABLE a": false,
+		"WITH a AS (SELECT 1) UPDATE t SET n = 1":       false,
+		"SELECT 1 INTO t":                               false,
+		"SELECT * FROM t FOR KEY SHARE":                 false,
+		"SELECT count(charge (1))":                      false,
+		`SELECT "charge"(1)`:                            false,
+		"SELECT app.count(1)":                           false,
+		"SELECT écount(1)":                              false,
+		"select_and_charge":                             false, // pgx takes the name of a prepared statement.
+	} {
+		if OnlyReads(text) != want {
+			t.Errorf("%q: want %v", text, want)
 		}
 	}
 }

@@ -1,6 +1,16 @@
 package driver
 
-import "strings"
+import (
+	"fmt"
+	"runtime"
+	"strings"
+
+	"pgoutbox.invalid/outbox/v2/internal/core"
+)
+
+// ErrSharedSavepoint refuses a rollback that erases what another goroutine takes for written.
+var ErrSharedSavepoint = fmt.Errorf("%w: the rollback of a savepoint covers a statement of another goroutine, which "+
+	"may have written: use the transaction in one goroutine while a savepoint is open", core.ErrRefused)
 
 // SavepointCommand is a statement whose verb is "savepoint", "release" or "rollback".
 type SavepointCommand struct {
@@ -18,4 +28,11 @@ func SavepointCommands(text string) (commands []SavepointCommand) {
 		}
 	}
 	return commands
+}
+
+// GoroutineID is all that tells the users of a transaction apart. A stack begins with "goroutine 7 [running]:".
+func GoroutineID() string {
+	head := make([]byte, 32)
+	id, _, _ := strings.Cut(string(head[:runtime.Stack(head, false)]), " [")
+	return id
 }
