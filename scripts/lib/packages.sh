@@ -233,8 +233,8 @@ find_conda_programs() {
 		command -v "$program" >/dev/null || missing+=("$program")
 	done
 	[ ${#missing[@]} -gt 0 ] && command -v micromamba >/dev/null || return 0
-	conda_create programs "${missing[@]}" || go_on_without "${missing[*]}"
-	PATH=$PATH:$WORK/conda/programs/bin
+	conda_create "${missing[0]}" "${missing[@]}" || go_on_without "${missing[*]}"
+	PATH=$PATH:$WORK/conda/${missing[0]}/bin
 }
 
 # Exports NEWER_NODE_BIN as the folder of a Node.js that MikroORM runs on: the system's, or else conda-forge's.
