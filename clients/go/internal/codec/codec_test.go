@@ -3,13 +3,19 @@ package codec
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"math"
 	"net"
+	"net/netip"
 	"reflect"
+	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"pgoutbox.invalid/outbox/v2/internal/core"
 )
@@ -91,7 +97,6 @@ func TestDecodeKeepsValues(t *testing.T) {
 	decodes(t, `{"cents": 0}`, placed{})
 	decodes(t, `{"cents": 0}`, &placed{})
 	decodes(t, `{}`, optional{})
-	decodes(t, `{"note": null}`, optional{})
 	decodes(t, `{"note": null}`, struct{ Note *string }{})
 	decodes(t, `{"cents": 0, "note": null}`, placed{})
 	decodes(t, `{"a": 1}`, struct{}{})
@@ -107,8 +112,68 @@ func TestANullNamesAFieldLikeAnyValue(t *testing.T) {
 	}
 	decodes(t, `{"note": null}`, edited{})
 	decodes(t, `{"id": 7, "note": null}`, edited{})
-	decodes(t, `{"id": 7, "assignee": null}`, struct{ Assignee string }{})
-	decodes(t, `{"cents": null}`, placed{})
+}
+
+func TestDecodeRefusesANullThatItsFieldCannotHold(t *testing.T) {
+	type Shadowed struct {
+		Note  string
+		Depth int
+	}
+	type order struct {
+		*Shadowed
+		placed
+		Note   *string
+		Name   string `json:"name,omitempty"`
+		IsPaid bool
+		Lower  *int `json:"code"`
+		Upper  int  `json:"CODE"`
+		Total  json.Number
+		At     time.Time
+		Host   netip.Addr
+		Line   placed
+		Lines  []*placed
+		Sizes  map[string][2]float64
+		Next   *order
+	}
+	for path, body := range map[string]string{
+		"cents":           `{"cents": null}`,
+		"name":            `{"cents": 1, "name": null}`,
+		"ispaid":          `{"ispaid": null}`,
+		"CODE":            `{"CODE": null}`,
+		"Depth":           `{"Depth": null}`,
+		"Total":           `{"Total": null}`,
+		"At":              `{"At": null}`,
+		"Host":            `{"Host": null}`,
+		"Line":            `{"Line": null}`,
+		"Lines[1].cents":  `{"Lines": [null, {"cents": null}]}`,
+		"Sizes.box[1]":    `{"Sizes": {"box": [1, null]}}`,
+		"Next.Next.cents": `{"Next": {"Next": {"cents": null}}}`,
+	} {
+		_, err := Decode[order]([]byte(body))
+		if text := fmt.Sprint(err); !errors.Is(err, core.ErrPayload) ||
+			!strings.Contains(text, strconv.Quote(path)) || !strings.Contains(text, "pointer") {
+			t.Errorf("%s: got %v", body, err)
+		}
+	}
+	refuses[[]int](t, `[1, null]`)
+	decodes(t, `{"Note": null, "code": null, "name": "null"}`, order{Name: "null"})
+}
+
+func TestDecodeKeepsANullThatItsFieldCanHold(t *testing.T) {
+	type nullable struct {
+		Pointer *int64
+		At      *time.Time
+		Map     map[string]int
+		Slice   []int
+		Any     any
+		Raw     json.RawMessage
+		Own     pgtype.Int8
+		Skipped int `json:"-"`
+		hidden  int
+	}
+	decodes(t, `{"Pointer": null, "At": null, "Map": null, "Slice": null, "Any": [null], "Raw": null, "Own": null,
+		"Skipped": null, "-": null, "hidden": null, "unknown": {"Pointer": null}}`,
+		nullable{Any: []any{nil}, Raw: json.RawMessage("null"), hidden: 0})
 }
 
 func TestDecodeRefusesAPayloadThatFillsNothing(t *testing.T) {

@@ -52,6 +52,9 @@ func Decode[T any](body []byte) (T, error) {
 	if err == nil {
 		err = checkFilled(reflect.ValueOf(&payload).Elem(), body)
 	}
+	if err == nil {
+		err = checkNulls(reflect.TypeFor[T](), body)
+	}
 	if err != nil {
 		return payload, fmt.Errorf("%w for %s: %w", core.ErrPayload, reflect.TypeFor[T](), err)
 	}
