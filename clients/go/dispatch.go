@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"pgoutbox.invalid/outbox/v2/internal/core"
+	"pgoutbox.invalid/outbox/v2/internal/driver"
 	"pgoutbox.invalid/outbox/v2/internal/worker"
 )
 
@@ -57,7 +58,7 @@ type run[Tx any] struct {
 }
 
 // dispatch reads all payloads first, so that no handler works in vain for a batch with an unusable message.
-func (d *dispatcher[Tx]) dispatch(ctx context.Context, tx Tx, rows []core.Message) error {
+func (d *dispatcher[Tx]) dispatch(ctx context.Context, tx Tx, seal *driver.Seal, rows []core.Message) error {
 	runs, err := d.split(ctx, rows)
 	if err != nil {
 		return err
@@ -67,8 +68,9 @@ func (d *dispatcher[Tx]) dispatch(ctx context.Context, tx Tx, rows []core.Messag
 		if calls[i], err = r.handler.bind(tx, r.messages); err != nil {
 			return err
 		}
+		calls[i] = seal.Savepoints.Watch(calls[i])
 		for _, hook := range slices.Backward(d.hooks) {
-			calls[i] = around(hook, tx, r.messages, calls[i])
+			calls[i] = seal.Savepoints.Watch(around(hook, tx, r.messages, calls[i]))
 		}
 	}
 	for _, call := range calls {

@@ -120,7 +120,7 @@ func (q *Queue[Tx]) config(d *dispatcher[Tx]) (worker.Config, error) {
 	o := q.options.withDefaults(poolSize, d.hasBatches())
 	prepare := func(conn driver.Conn, seal *driver.Seal, rows []core.Message) (func(context.Context) error, error) {
 		tx, err := q.driver.Guard(conn, seal)
-		return func(ctx context.Context) error { return d.dispatch(ctx, tx, rows) }, err
+		return func(ctx context.Context) error { return d.dispatch(ctx, tx, seal, rows) }, err
 	}
 	return worker.Config{
 		Queue:        q.name,

@@ -35,5 +35,5 @@ func (q *Queue[Tx]) handleInTest(ctx context.Context, tx any, rows []core.Messag
 			seal.Cleanup()
 		}
 	}()
-	return d.dispatch(driver.WithSeal(ctx, &seal), guarded, rows)
+	return d.dispatch(driver.WithSeal(ctx, &seal), guarded, &seal, rows)
 }

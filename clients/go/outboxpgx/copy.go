@@ -1,10 +1,12 @@
 package outboxpgx
 
 import (
+	sqldriver "database/sql/driver"
 	"fmt"
 	"runtime/debug"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"pgoutbox.invalid/outbox/v2/internal/driver"
 )
@@ -14,6 +16,7 @@ import (
 type safeSource struct {
 	source pgx.CopyFromSource
 	seal   *driver.Seal
+	types  *pgtype.Map
 	err    error
 }
 
@@ -25,7 +28,14 @@ func (s *safeSource) Next() bool {
 func (s *safeSource) Values() (values []any, err error) {
 	defer s.report(&err)
 	defer s.catch()
-	return s.source.Values()
+	values, err = s.source.Values()
+	for _, value := range values {
+		// pgx calls Value where nothing can catch its panic, so a trial comes first. pgx reports any error itself.
+		if _, ok := value.(sqldriver.Valuer); ok {
+			_, _ = s.types.Encode(0, pgx.TextFormatCode, value, nil)
+		}
+	}
+	return values, err
 }
 
 func (s *safeSource) Err() (err error) {

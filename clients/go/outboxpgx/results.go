@@ -8,7 +8,7 @@ import (
 	"pgoutbox.invalid/outbox/v2/internal/driver"
 )
 
-// guardedRows tell the seal if they hand out the bare connection.
+// guardedRows tell the seal if they hand out the bare connection. So does all that leads to rows.
 type guardedRows struct {
 	pgx.Rows
 	seal *driver.Seal
@@ -18,6 +18,43 @@ func (r guardedRows) Conn() *pgx.Conn {
 	r.seal.Expose()
 	return r.Rows.Conn()
 }
+
+func (r guardedRows) Scan(into ...any) error { return guardedRow{r.Rows, r.seal}.Scan(into...) }
+
+type guardedRow struct {
+	pgx.Row
+	seal *driver.Seal
+}
+
+func (r guardedRow) Scan(into ...any) error {
+	if len(into) == 1 {
+		if scanner, ok := into[0].(pgx.RowScanner); ok {
+			return r.Row.Scan(guardedScanner{scanner, r.seal})
+		}
+	}
+	return r.Row.Scan(into...)
+}
+
+type guardedScanner struct {
+	pgx.RowScanner
+	seal *driver.Seal
+}
+
+func (s guardedScanner) ScanRow(rows pgx.Rows) error {
+	return s.RowScanner.ScanRow(guardedRows{rows, s.seal})
+}
+
+type guardedBatch struct {
+	pgx.BatchResults
+	seal *driver.Seal
+}
+
+func (b guardedBatch) Query() (pgx.Rows, error) {
+	rows, err := b.BatchResults.Query()
+	return guardedRows{rows, b.seal}, err
+}
+
+func (b guardedBatch) QueryRow() pgx.Row { return guardedRow{b.BatchResults.QueryRow(), b.seal} }
 
 // openRows tells the seal when the connection is free again. So do openRow and openBatch.
 type openRows struct {
@@ -35,7 +72,7 @@ func (r *openRows) Next() bool {
 
 // Scan follows pgx, which closes the rows after an error.
 func (r *openRows) Scan(into ...any) error {
-	err := r.Rows.Scan(into...)
+	err := r.guardedRows.Scan(into...)
 	if err != nil {
 		r.Close()
 	}
@@ -48,28 +85,29 @@ func (r *openRows) Close() {
 }
 
 type openRow struct {
-	pgx.Row
+	guardedRow
 	done func()
 }
 
 func (r *openRow) Scan(into ...any) error {
-	err := r.Row.Scan(into...)
+	err := r.guardedRow.Scan(into...)
 	r.done()
 	return err
 }
 
 type openBatch struct {
-	pgx.BatchResults
-	seal *driver.Seal
-	done func()
+	guardedBatch
+	batch *pgx.Batch
+	done  func()
 }
 
-func (b *openBatch) Query() (pgx.Rows, error) {
-	rows, err := b.BatchResults.Query()
-	return guardedRows{rows, b.seal}, err
-}
-
+// Close runs the batch's callbacks. It may change them, because a batch is sent only once.
 func (b *openBatch) Close() error {
+	for _, query := range b.batch.QueuedQueries {
+		if callback := query.Fn; callback != nil {
+			query.Fn = func(results pgx.BatchResults) error { return callback(guardedBatch{results, b.seal}) }
+		}
+	}
 	err := b.BatchResults.Close()
 	b.done()
 	return err
@@ -91,13 +129,3 @@ func (r refusedRows) Values() ([]any, error)                       { return nil,
 func (r refusedRows) RawValues() [][]byte                          { return nil }
 func (r refusedRows) Conn() *pgx.Conn                              { return nil }
 func (r refusedRows) TypeMap() *pgtype.Map                         { return pgtype.NewMap() }
-
-type refusedBatch struct {
-	pgx.BatchResults
-	err error
-}
-
-func (b refusedBatch) Exec() (pgconn.CommandTag, error) { return pgconn.CommandTag{}, b.err }
-func (b refusedBatch) Query() (pgx.Rows, error)         { return refusedRows{err: b.err}, b.err }
-func (b refusedBatch) QueryRow() pgx.Row                { return refusedRows{err: b.err} }
-func (b refusedBatch) Close() error                     { return b.err }

@@ -3,7 +3,7 @@ package outboxpgx
 import (
 	"cmp"
 	"context"
-	"slices"
+	"crypto/rand"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -14,15 +14,9 @@ import (
 // guardedTx is a handler's transaction, or one of its savepoints. It embeds the interface, which pgx may extend.
 type guardedTx struct {
 	pgx.Tx
-	seal  *driver.Seal
-	conn  *pgx.Conn
-	outer *guardedTx // is nil unless this is a savepoint
-
-	goroutine string // that has begun the savepoint
-
-	// The seal's turn guards these.
-	open     []*guardedTx // All open savepoints are listed in the handler's transaction.
-	isShared bool         // Another goroutine may have written past this savepoint's handle.
+	seal      *driver.Seal
+	conn      *pgx.Conn
+	savepoint string // Its name for the seal, because pgx hides the real one. The transaction has none.
 }
 
 type sealQuestion struct{}
@@ -37,17 +31,16 @@ func sealOf(ctx context.Context, tx pgx.Tx) (seal *driver.Seal) {
 	return seal
 }
 
-// do marks the savepoints of other goroutines whose rollback would erase this call. One without texts is a copy.
-func (g *guardedTx) do(call func() error, texts ...string) error {
-	mayWrite := func(text string) bool { return !driver.OnlyReads(text) }
+// do is for a call that runs statements.
+func (g *guardedTx) do(ctx context.Context, call func() error, texts ...string) error {
 	return g.inTurn(func() error {
-		for _, savepoint := range g.root().open {
-			if !g.isInside(savepoint) && savepoint.goroutine != driver.GoroutineID() &&
-				(texts == nil || slices.ContainsFunc(texts, mayWrite)) {
-				savepoint.isShared = true
-			}
+		if err := call(); err != nil {
+			return err
 		}
-		return call()
+		for _, text := range texts {
+			g.seal.Savepoints.Note(ctx, text)
+		}
+		return nil
 	}, texts...)
 }
 
@@ -61,67 +54,30 @@ func (g *guardedTx) inTurn(call func() error, texts ...string) error {
 	}, texts...)
 }
 
-func (g *guardedTx) root() *guardedTx {
-	if g.outer != nil {
-		return g.outer.root()
-	}
-	return g
-}
-
-func (g *guardedTx) isInside(savepoint *guardedTx) bool {
-	return g == savepoint || g.outer != nil && g.outer.isInside(savepoint)
-}
-
-// closeSavepoint forgets the savepoint and the later ones, as PostgreSQL does. It reports whether it was open.
-func (g *guardedTx) closeSavepoint() bool {
-	root := g.root()
-	i := slices.Index(root.open, g)
-	if i >= 0 {
-		root.open = root.open[:i]
-	}
-	return i >= 0
-}
-
+// Begin gives the seal a context that never ends, because Commit and Rollback do not depend on theirs.
 func (g *guardedTx) Begin(ctx context.Context) (pgx.Tx, error) {
-	savepoint := &guardedTx{seal: g.seal, conn: g.conn, outer: g, goroutine: driver.GoroutineID()}
-	err := g.inTurn(func() (err error) {
-		if savepoint.Tx, err = g.Tx.Begin(ctx); err == nil {
-			root := g.root()
-			root.open = append(root.open, savepoint)
-		}
-		return err
-	})
-	if err != nil {
+	inner := &guardedTx{seal: g.seal, conn: g.conn, savepoint: "sp" + rand.Text()}
+	begin := func() (err error) { inner.Tx, err = g.Tx.Begin(ctx); return err }
+	if err := g.do(context.WithoutCancel(ctx), begin, "SAVEPOINT "+inner.savepoint); err != nil {
 		return nil, err
 	}
-	return savepoint, nil
+	return inner, nil
 }
 
 func (g *guardedTx) Commit(ctx context.Context) error {
-	if g.outer == nil {
+	if g.savepoint == "" {
 		return g.seal.SkipCommit()
 	}
-	return g.inTurn(func() error {
-		// As with a real transaction, a commit that fails leaves no writes.
-		if err := ctx.Err(); err != nil {
-			return cmp.Or(g.rollBackSavepoint(ctx), err)
-		}
-		g.closeSavepoint()
-		return g.Tx.Commit(context.WithoutCancel(ctx))
-	})
-}
-
-// rollBackSavepoint detaches the context. With one that has ended, pgx would send nothing, and the writes would stay.
-func (g *guardedTx) rollBackSavepoint(ctx context.Context) error {
-	if g.closeSavepoint() && g.isShared {
-		return g.seal.Refuse(driver.ErrSharedSavepoint)
+	// As with a real transaction, a commit that fails leaves no writes.
+	if err := ctx.Err(); err != nil {
+		return cmp.Or(g.Rollback(ctx), err)
 	}
-	return g.Tx.Rollback(context.WithoutCancel(ctx))
+	return g.endSavepoint(ctx, g.Tx.Commit, "RELEASE ")
 }
 
 func (g *guardedTx) Rollback(ctx context.Context) error {
-	if g.outer != nil {
-		return g.inTurn(func() error { return g.rollBackSavepoint(ctx) })
+	if g.savepoint != "" {
+		return g.endSavepoint(ctx, g.Tx.Rollback, "ROLLBACK TO ")
 	}
 	if !g.seal.RollBack() {
 		return pgx.ErrTxClosed
@@ -129,12 +85,17 @@ func (g *guardedTx) Rollback(ctx context.Context) error {
 	return nil
 }
 
+// endSavepoint detaches the context. With one that has ended, pgx would send nothing, and the writes would stay.
+func (g *guardedTx) endSavepoint(ctx context.Context, end func(context.Context) error, verb string) error {
+	return g.do(ctx, func() error { return end(context.WithoutCancel(ctx)) }, verb+g.savepoint)
+}
+
 func (g *guardedTx) Exec(ctx context.Context, sql string, args ...any) (tag pgconn.CommandTag, err error) {
 	if answer, ok := ctx.Value(sealQuestion{}).(**driver.Seal); ok && sql == "" {
 		*answer = g.seal
 		return tag, nil
 	}
-	err = g.do(func() (err error) { tag, err = g.Tx.Exec(ctx, sql, args...); return err }, sql)
+	err = g.do(ctx, func() (err error) { tag, err = g.Tx.Exec(ctx, sql, args...); return err }, sql)
 	return tag, err
 }
 
@@ -146,13 +107,13 @@ func (g *guardedTx) Prepare(ctx context.Context, name, sql string) (d *pgconn.St
 func (g *guardedTx) CopyFrom(
 	ctx context.Context, table pgx.Identifier, columns []string, source pgx.CopyFromSource,
 ) (count int64, err error) {
-	safe := &safeSource{source: source, seal: g.seal}
-	err = g.do(func() (err error) { count, err = g.Tx.CopyFrom(ctx, table, columns, safe); return err })
+	safe := &safeSource{source: source, seal: g.seal, types: g.conn.TypeMap()}
+	err = g.do(ctx, func() (err error) { count, err = g.Tx.CopyFrom(ctx, table, columns, safe); return err }, "COPY")
 	return count, err
 }
 
 func (g *guardedTx) Query(ctx context.Context, sql string, args ...any) (result pgx.Rows, err error) {
-	err = g.do(func() (err error) {
+	err = g.do(ctx, func() (err error) {
 		if result, err = g.Tx.Query(ctx, sql, args...); err == nil {
 			result = &openRows{guardedRows{result, g.seal}, g.seal.Reading()}
 		}
@@ -167,10 +128,10 @@ func (g *guardedTx) Query(ctx context.Context, sql string, args ...any) (result 
 
 func (g *guardedTx) QueryRow(ctx context.Context, sql string, args ...any) (result pgx.Row) {
 	query := func() error {
-		result = &openRow{g.Tx.QueryRow(ctx, sql, args...), g.seal.Reading()}
+		result = &openRow{guardedRow{g.Tx.QueryRow(ctx, sql, args...), g.seal}, g.seal.Reading()}
 		return nil
 	}
-	if err := g.do(query, sql); err != nil {
+	if err := g.do(ctx, query, sql); err != nil {
 		return refusedRows{err: err}
 	}
 	return result
@@ -182,11 +143,11 @@ func (g *guardedTx) SendBatch(ctx context.Context, batch *pgx.Batch) (result pgx
 		texts[i] = query.SQL
 	}
 	send := func() error {
-		result = &openBatch{g.Tx.SendBatch(ctx, batch), g.seal, g.seal.Reading()}
+		result = &openBatch{guardedBatch{g.Tx.SendBatch(ctx, batch), g.seal}, batch, g.seal.Reading()}
 		return nil
 	}
-	if err := g.do(send, texts...); err != nil {
-		return refusedBatch{err: err}
+	if err := g.do(ctx, send, texts...); err != nil {
+		return pgx.FailedBatchResults(batch, err)
 	}
 	return result
 }

@@ -12,7 +12,7 @@ import (
 )
 
 var errCommit = fmt.Errorf("%w: a handler must not commit its *sql.Tx: the worker does that. With GORM, replace "+
-	"Begin() and Commit() by Transaction(), because nothing is written after a Begin() in a handler", outbox.ErrRefused)
+	"Begin() and Commit() by Transaction()", outbox.ErrRefused)
 
 // session is a *sql.Conn in a transaction, or a *sql.Tx.
 type session interface {
@@ -24,13 +24,14 @@ type session interface {
 // guard returns a transaction whose calls pass the seal, and then go to the session.
 // A *sql.Tx is a struct, which cannot be wrapped. So the seal lies below it, in a driver with one connection.
 func guard(inner session, seal *driver.Seal) (*sql.Tx, error) {
-	savepoints := &savepoints{seal: seal}
-	db := sql.OpenDB(&guardedConn{inner, seal, savepoints})
+	guarded := &guardedConn{inner: inner, seal: seal}
+	db := sql.OpenDB(guarded)
+	guarded.db = db
 	tx, err := db.Begin()
 	if err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
-	seal.Handle, seal.Verify = tx, savepoints.verify
+	seal.Handle = tx
 	seal.Cleanup = func() {
 		// This closes the handler's statements and rows. The seal has ended, so it rolls nothing back.
 		_ = tx.Rollback()
@@ -39,11 +40,22 @@ func guard(inner session, seal *driver.Seal) (*sql.Tx, error) {
 	return tx, nil
 }
 
+type guardQuestion struct{}
+
+// guardOf returns the guard of a handler's transaction, or nil. It asks with an empty statement, which a guard
+// answers itself.
+func guardOf(tx *sql.Tx) (guard *guardedConn) {
+	if tx != nil {
+		_, _ = tx.ExecContext(context.WithValue(context.Background(), guardQuestion{}, &guard), "")
+	}
+	return guard
+}
+
 // guardedConn is the connector, the driver, the connection and the transaction of a guard.
 type guardedConn struct {
-	inner      session
-	seal       *driver.Seal
-	savepoints *savepoints
+	inner session
+	seal  *driver.Seal
+	db    *sql.DB
 }
 
 func (g *guardedConn) Connect(context.Context) (sqldriver.Conn, error) { return g, nil }
@@ -64,11 +76,15 @@ func (g *guardedConn) CheckNamedValue(*sqldriver.NamedValue) error { return nil 
 func (g *guardedConn) ExecContext(
 	ctx context.Context, query string, args []sqldriver.NamedValue,
 ) (result sqldriver.Result, err error) {
+	if answer, ok := ctx.Value(guardQuestion{}).(**guardedConn); ok {
+		*answer = g
+		return sqldriver.ResultNoRows, nil
+	}
 	err = g.seal.Do(func() (err error) {
-		if result, err = g.inner.ExecContext(ctx, query, valuesOf(args)...); err != nil {
-			return err
+		if result, err = g.inner.ExecContext(ctx, query, valuesOf(args)...); err == nil {
+			g.seal.Savepoints.Note(ctx, query)
 		}
-		return g.savepoints.note(ctx, query)
+		return err
 	}, query)
 	return result, err
 }
@@ -76,7 +92,7 @@ func (g *guardedConn) ExecContext(
 func (g *guardedConn) QueryContext(
 	ctx context.Context, query string, args []sqldriver.NamedValue,
 ) (sqldriver.Rows, error) {
-	note := func() error { return g.savepoints.note(ctx, query) }
+	note := func() { g.seal.Savepoints.Note(ctx, query) }
 	return guardRows(g.seal, note, func() (*sql.Rows, error) {
 		return g.inner.QueryContext(ctx, query, valuesOf(args)...)
 	}, query)
@@ -87,7 +103,7 @@ func (g *guardedConn) Prepare(query string) (sqldriver.Stmt, error) {
 }
 
 func (g *guardedConn) PrepareContext(ctx context.Context, query string) (sqldriver.Stmt, error) {
-	stmt := &guardedStmt{query: query, seal: g.seal, savepoints: g.savepoints}
+	stmt := &guardedStmt{query: query, seal: g.seal}
 	prepare := func() (err error) { stmt.inner, err = g.inner.PrepareContext(ctx, query); return err }
 	if err := g.seal.Do(prepare, query); err != nil {
 		return nil, err
@@ -106,10 +122,9 @@ func valuesOf(args []sqldriver.NamedValue) []any {
 }
 
 type guardedStmt struct {
-	inner      *sql.Stmt
-	query      string
-	seal       *driver.Seal
-	savepoints *savepoints
+	inner *sql.Stmt
+	query string
+	seal  *driver.Seal
 }
 
 func (s *guardedStmt) Close() error  { return s.inner.Close() }
@@ -128,15 +143,15 @@ func (s *guardedStmt) ExecContext(
 	ctx context.Context, args []sqldriver.NamedValue,
 ) (result sqldriver.Result, err error) {
 	err = s.seal.Do(func() (err error) {
-		if result, err = s.inner.ExecContext(ctx, valuesOf(args)...); err != nil {
-			return err
+		if result, err = s.inner.ExecContext(ctx, valuesOf(args)...); err == nil {
+			s.seal.Savepoints.Note(ctx, s.query)
 		}
-		return s.savepoints.note(ctx, s.query)
+		return err
 	})
 	return result, err
 }
 
 func (s *guardedStmt) QueryContext(ctx context.Context, args []sqldriver.NamedValue) (sqldriver.Rows, error) {
-	note := func() error { return s.savepoints.note(ctx, s.query) }
+	note := func() { s.seal.Savepoints.Note(ctx, s.query) }
 	return guardRows(s.seal, note, func() (*sql.Rows, error) { return s.inner.QueryContext(ctx, valuesOf(args)...) })
 }

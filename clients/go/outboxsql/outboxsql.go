@@ -2,7 +2,7 @@
 //
 // A handler gets a [*sql.Tx]. It must not call Commit, because a *sql.Tx cannot go on after that: the call fails
 // the attempt, as Rollback does. The transaction belongs to a guard around your database, so its Stmt refuses a
-// statement that was prepared on your [*sql.DB]. Prepare it on the transaction instead.
+// statement that was prepared on your [*sql.DB]. Prepare it on the transaction instead. For GORM, see [ForGORM].
 //
 // Handlers use the connections of the pool, and each running queue keeps one more of them.
 // With lib/pq, a worker only polls, unless it gets an [outbox.Options.Listener].

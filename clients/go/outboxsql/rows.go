@@ -22,14 +22,15 @@ type guardedRows struct {
 
 // guardRows calls note if the query has run.
 func guardRows(
-	seal *driver.Seal, note func() error, query func() (*sql.Rows, error), texts ...string,
+	seal *driver.Seal, note func(), query func() (*sql.Rows, error), texts ...string,
 ) (sqldriver.Rows, error) {
 	rows := &guardedRows{}
 	err := seal.Do(func() (err error) {
 		if rows.inner, err = query(); err != nil {
 			return err
 		}
-		if err = cmp.Or(note(), rows.describe()); err != nil {
+		note()
+		if err = rows.describe(); err != nil {
 			return cmp.Or(rows.inner.Close(), err)
 		}
 		rows.done = seal.Reading()

@@ -110,6 +110,10 @@ func open(t *testing.T, name, url string) client {
 	}
 	db, err := sql.Open(sqlDrivers[name], url)
 	check(t, err)
+	return sqlClient(t, db)
+}
+
+func sqlClient(t *testing.T, db *sql.DB) client {
 	t.Cleanup(func() { check(t, db.Close()) })
 	db.SetMaxOpenConns(poolSize)
 	begin := func() transaction {

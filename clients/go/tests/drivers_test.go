@@ -3,12 +3,15 @@ package tests
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"fmt"
 	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5/stdlib"
 
 	"pgoutbox.invalid/outbox/v2"
 	"pgoutbox.invalid/outbox/v2/outboxpgx"
@@ -64,6 +67,20 @@ func TestAHandlerHasAllOfPgx(t *testing.T) {
 	})
 }
 
+// connScanner keeps the connection of its rows.
+type connScanner struct{ conn *pgx.Conn }
+
+func (s *connScanner) ScanRow(rows pgx.Rows) error {
+	s.conn = rows.Conn()
+	return nil
+}
+
+func connOfRow(row pgx.Row) *pgx.Conn {
+	var scanner connScanner
+	_ = row.Scan(&scanner) // After a failure, the test panics.
+	return scanner.conn
+}
+
 func TestAKeptConnectionOfPgxWritesNothingLater(t *testing.T) {
 	ofRows := func(rows pgx.Rows, _ error) *pgx.Conn {
 		defer rows.Close()
@@ -78,6 +95,29 @@ func TestAKeptConnectionOfPgxWritesNothingLater(t *testing.T) {
 			results := tx.SendBatch(ctx, &batch)
 			defer func() { _ = results.Close() }()
 			return ofRows(results.Query())
+		},
+		"callback of a batch": func(ctx context.Context, tx pgx.Tx) *pgx.Conn {
+			var batch pgx.Batch
+			var scanner connScanner
+			batch.Queue("SELECT 1").Query(scanner.ScanRow)
+			_ = tx.SendBatch(ctx, &batch).Close()
+			return scanner.conn
+		},
+		"scanner of a row": func(ctx context.Context, tx pgx.Tx) *pgx.Conn {
+			return connOfRow(tx.QueryRow(ctx, "SELECT 1"))
+		},
+		"scanner of rows": func(ctx context.Context, tx pgx.Tx) *pgx.Conn {
+			rows, _ := tx.Query(ctx, "SELECT 1")
+			defer rows.Close()
+			rows.Next()
+			return connOfRow(rows)
+		},
+		"scanner in a batch": func(ctx context.Context, tx pgx.Tx) *pgx.Conn {
+			var batch pgx.Batch
+			batch.Queue("SELECT 1")
+			results := tx.SendBatch(ctx, &batch)
+			defer func() { _ = results.Close() }()
+			return connOfRow(results.QueryRow())
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -96,11 +136,29 @@ func TestAKeptConnectionOfPgxWritesNothingLater(t *testing.T) {
 	}
 }
 
+type panickingValue struct{}
+
+func (panickingValue) Value() (driver.Value, error) { panic("boom in Value") }
+
+func TestACopyWritesNullForANilValuer(t *testing.T) {
+	forEach(t, []string{"pgx"}, func(t *testing.T, f *fixture, c client) {
+		handleOnce(f, c, func(ctx context.Context, tx transaction) error {
+			rows := [][]any{{f.name, (*panickingValue)(nil)}, {f.name, sql.NullString{String: "valid", Valid: true}}}
+			_, err := tx.handle.(pgx.Tx).CopyFrom(ctx, pgx.Identifier{"effects"}, []string{"queue", "name"},
+				pgx.CopyFromRows(rows))
+			return err
+		})
+		equal(t, "effects", f.effects(), "valid")
+		equal(t, "rows", ask[int](t, "SELECT count(*) FROM effects WHERE queue = $1", f.name), 2)
+	})
+}
+
 func TestAPanicInTheSourceOfACopyFailsTheAttempt(t *testing.T) {
 	forEach(t, []string{"pgx"}, func(t *testing.T, _ *fixture, c client) {
 		for _, source := range []pgx.CopyFromSource{
 			pgx.CopyFromSlice(1, func(int) ([]any, error) { panic("boom in Values") }),
 			pgx.CopyFromFunc(func() ([]any, error) { panic("boom in Next") }),
+			pgx.CopyFromRows([][]any{{panickingValue{}}}),
 		} {
 			t.Run("", func(t *testing.T) {
 				f := newFixture(t)
@@ -136,6 +194,69 @@ func TestAHandlerHasAllOfDatabaseSQL(t *testing.T) {
 		})
 		equal(t, "effects", f.effects(), "prepared prepared_again")
 	})
+}
+
+func TestStmtTakesOnlyAStatementOfTheHandlersTransaction(t *testing.T) {
+	for name, driverName := range sqlDrivers {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			db, err := sql.Open(driverName, databaseURL)
+			check(t, err)
+			c := sqlClient(t, db)
+			ofPool, err := db.Prepare(insertEffect)
+			check(t, err)
+			handleOnce(f, c, func(ctx context.Context, wrapped transaction) error {
+				tx := wrapped.handle.(*sql.Tx)
+				if _, err := tx.Stmt(ofPool).Exec(f.name, "pool"); err == nil {
+					t.Error("a statement of the pool has run")
+				}
+				own, err := tx.PrepareContext(ctx, insertEffect)
+				if err == nil {
+					_, err = tx.Stmt(own).Exec(f.name, "own")
+				}
+				return err
+			})
+			equal(t, "effects", f.effects(), "own")
+		})
+	}
+}
+
+func openDBFromPool(t *testing.T) (*sql.DB, *pgxpool.Pool) {
+	pool, err := pgxpool.New(t.Context(), databaseURL)
+	check(t, err)
+	t.Cleanup(pool.Close)
+	return stdlib.OpenDBFromPool(pool), pool
+}
+
+func TestAWorkerRunsOnOpenDBFromPool(t *testing.T) {
+	f := newFixture(t)
+	db, pool := openDBFromPool(t)
+	handle := func(ctx context.Context, tx transaction, e event) error {
+		err := f.write(ctx, tx, fmt.Sprint("attempt", e.Attempt))
+		if e.Attempt == 1 {
+			_ = tx.handle.(*sql.Tx).QueryRow("SELECT 1") // An unread row costs the connection.
+		}
+		return err
+	}
+	f.put("a")
+	stop := f.start(sqlClient(t, db).newQueue(f.name, f.options(outbox.Options{}), handle))
+	f.awaitEmpty()
+	stop()
+
+	equal(t, "effects", f.effects(), "attempt2")
+	eventually(t, "all connections are back", func() bool { return pool.Stat().AcquiredConns() == 0 })
+}
+
+func TestADiscardedConnectionOfOpenDBFromPoolLeavesThePool(t *testing.T) {
+	db, pool := openDBFromPool(t)
+	defer func() { check(t, db.Close()) }()
+	conn, err := outboxsql.New(db).Acquire(t.Context())
+	check(t, err)
+
+	conn.Discard()
+
+	eventually(t, "the connection is back", func() bool { return pool.Stat().AcquiredConns() == 0 })
+	equal(t, "connections", pool.Stat().TotalConns(), 0)
 }
 
 func describeRows(ctx context.Context, tx *sql.Tx) (text string) {

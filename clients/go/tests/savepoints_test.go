@@ -2,10 +2,10 @@ package tests
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"io"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -13,6 +13,8 @@ import (
 
 	"pgoutbox.invalid/outbox/v2"
 	"pgoutbox.invalid/outbox/v2/outboxpgx"
+	"pgoutbox.invalid/outbox/v2/outboxsql"
+	"pgoutbox.invalid/outbox/v2/outboxtest"
 )
 
 // nest runs work in a savepoint: with pgx's own call, or with the statements of GORM's Transaction().
@@ -40,15 +42,14 @@ func expectRefusal(f *fixture, c client, text string, handle func(context.Contex
 	equal(f.t, "effects", f.effects(), "")
 }
 
-// retryAfterTimeout writes in a savepoint whose context then times out, and writes again in another.
-func retryAfterTimeout(f *fixture, outcome error) func(context.Context, transaction) error {
+// retryAfterCancel writes in a savepoint whose context then ends, and writes again in another.
+func retryAfterCancel(f *fixture, cause, outcome error) func(context.Context, transaction) error {
 	return func(ctx context.Context, tx transaction) error {
-		limited, cancel := context.WithTimeout(ctx, time.Second)
-		defer cancel()
+		limited, cancel := context.WithCancelCause(ctx)
+		defer cancel(nil)
 		_ = nest(limited, tx, "first", func(inner transaction) error {
-			err := f.write(ctx, inner, "first")
-			<-limited.Done()
-			return errors.Join(err, outcome)
+			defer cancel(cause)
+			return errors.Join(f.write(ctx, inner, "first"), outcome)
 		})
 		return nest(ctx, tx, "second", func(inner transaction) error { return f.write(ctx, inner, "second") })
 	}
@@ -58,7 +59,7 @@ func TestASavepointOfPgxIsRolledBackAfterItsContextHasEnded(t *testing.T) {
 	for name, outcome := range map[string]error{"Rollback": io.EOF, "Commit": nil} {
 		t.Run(name, func(t *testing.T) {
 			forEach(t, []string{"pgx"}, func(t *testing.T, f *fixture, c client) {
-				handleOnce(f, c, retryAfterTimeout(f, outcome))
+				handleOnce(f, c, retryAfterCancel(f, nil, outcome))
 				equal(t, "effects", f.effects(), "second")
 			})
 		})
@@ -66,36 +67,145 @@ func TestASavepointOfPgxIsRolledBackAfterItsContextHasEnded(t *testing.T) {
 }
 
 func TestALostRollbackOfDatabaseSQLFailsTheAttempt(t *testing.T) {
-	forEach(t, []string{"stdlib", "pq"}, func(t *testing.T, f *fixture, c client) {
-		expectRefusal(f, c, "handler's context", retryAfterTimeout(f, io.EOF))
+	for name, cause := range map[string]error{"timeout": context.DeadlineExceeded, "cancel": nil} {
+		t.Run(name, func(t *testing.T) {
+			forEach(t, []string{"stdlib", "pq"}, func(t *testing.T, f *fixture, c client) {
+				expectRefusal(f, c, "handler's context", retryAfterCancel(f, cause, io.EOF))
+			})
+		})
+	}
+}
+
+// execAll sends each text by itself.
+func execAll(ctx context.Context, tx transaction, texts ...string) (err error) {
+	for _, text := range texts {
+		err = errors.Join(err, tx.exec(ctx, text))
+	}
+	return err
+}
+
+func TestTheReleaseOfAnOuterSavepointHidesNoLostRollback(t *testing.T) {
+	forEach(t, drivers, func(t *testing.T, f *fixture, c client) {
+		expectRefusal(f, c, "handler's context", func(ctx context.Context, tx transaction) error {
+			limited, cancel := context.WithCancelCause(ctx)
+			err := errors.Join(tx.exec(ctx, `SAVEPOINT "outer"`), tx.exec(limited, `SAVEPOINT "inner"`),
+				f.write(limited, tx, "undone"))
+			cancel(io.EOF)
+			_ = tx.exec(limited, `ROLLBACK TO "inner"`)
+			return errors.Join(err, tx.exec(ctx, `RELEASE "outer"`))
+		})
 	})
+}
+
+func TestReleasedSavepointsPassUnderADeferredCancel(t *testing.T) {
+	forEach(t, drivers, func(t *testing.T, f *fixture, c client) {
+		handleOnce(f, c, func(ctx context.Context, tx transaction) error {
+			ctx, cancel := context.WithCancel(ctx)
+			defer cancel()
+			return errors.Join(f.write(ctx, tx, "kept"), execAll(ctx, tx,
+				"SAVEPOINT Plain", `release savepoint "plain" -- the same name`,
+				`SAVEPOINT"a; B"; SAVEPOINT implied`, `RELEASE "a; B";`,
+				"SAVEPOINT undone", "ROLLBACK TO undone"))
+		})
+		equal(t, "effects", f.effects(), "kept")
+	})
+}
+
+type sqlHook = outbox.Hook[*sql.Tx]
+
+func shorten(ctx context.Context, _ *sql.Tx, _ []outbox.Message, next func(context.Context) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(io.EOF)
+	return next(ctx)
+}
+
+func nestNext(ctx context.Context, tx *sql.Tx, _ []outbox.Message, next func(context.Context) error) error {
+	return nest(ctx, wrapSQL(tx), "hook", func(transaction) error { return next(ctx) })
+}
+
+// handleBatch runs two handlers in one transaction. Each leaves a savepoint open, as GORM does.
+func handleBatch(f *fixture, c client, hooks ...sqlHook) error {
+	q := outbox.NewQueue(f.name, outboxsql.New(nil), outbox.Options{})
+	for _, each := range hooks {
+		q.Use(each)
+	}
+	for _, name := range []string{"first", "second"} {
+		outbox.OnBatch(q, name, func(ctx context.Context, tx *sql.Tx, _ []event) error {
+			return nest(ctx, wrapSQL(tx), name, func(inner transaction) error { return f.write(ctx, inner, name) })
+		})
+	}
+	return outboxtest.Handle(f.t.Context(), q, c.begin().handle.(*sql.Tx), order("first", nil), order("second", nil))
+}
+
+func TestAHookThatShortensTheContextHasNoSavepointRefused(t *testing.T) {
+	forEach(t, []string{"stdlib"}, func(t *testing.T, f *fixture, c client) {
+		check(t, handleBatch(f, c, shorten))
+		check(t, handleBatch(f, c, shorten, nestNext, shorten))
+	})
+}
+
+func TestALostRollbackOfAHookFailsTheAttempt(t *testing.T) {
+	careless := func(ctx context.Context, tx *sql.Tx, _ []outbox.Message, next func(context.Context) error) error {
+		limited, cancel := context.WithCancel(ctx)
+		defer cancel()
+		_ = nest(limited, wrapSQL(tx), "hook", func(transaction) error {
+			defer cancel()
+			return errors.Join(next(ctx), io.EOF)
+		})
+		return nil
+	}
+	forEach(t, []string{"stdlib"}, func(t *testing.T, f *fixture, c client) {
+		if err := handleBatch(f, c, careless); !errors.Is(err, outbox.ErrRefused) {
+			t.Errorf("got %v, want ErrRefused", err)
+		}
+	})
+}
+
+func expectSnooze(f *fixture, c client, handle handler) {
+	f.put("a")
+	f.start(c.newQueue(f.name, f.options(outbox.Options{}), handle))
+	eventually(f.t, "the attempt is over", func() bool { return f.count("failed_at IS NOT NULL") == 1 })
+	equal(f.t, "snoozed messages", f.count("attempts = 0 AND due_at > now() + '50 min'"), 1)
 }
 
 func TestALostRollbackHidesNoOutcomeOfTheHandler(t *testing.T) {
 	forEach(t, []string{"stdlib"}, func(t *testing.T, f *fixture, c client) {
-		f.put("a")
-		f.start(c.newQueue(f.name, f.options(outbox.Options{}), func(ctx context.Context, tx transaction, _ event) error {
-			return errors.Join(retryAfterTimeout(f, io.EOF)(ctx, tx), outbox.Snooze(time.Hour))
-		}))
-		eventually(t, "the attempt is over", func() bool { return f.count("failed_at IS NOT NULL") == 1 })
-		equal(t, "snoozed messages", f.count("attempts = 0 AND due_at > now() + '50 min'"), 1)
+		expectSnooze(f, c, func(ctx context.Context, tx transaction, _ event) error {
+			return errors.Join(retryAfterCancel(f, nil, io.EOF)(ctx, tx), outbox.Snooze(time.Hour))
+		})
 	})
+}
+
+func TestARollbackOverAnotherGoroutineHidesNoOutcomeOfTheHandler(t *testing.T) {
+	forEach(t, drivers, func(t *testing.T, f *fixture, c client) {
+		expectSnooze(f, c, func(ctx context.Context, tx transaction, _ event) error {
+			return nest(ctx, tx, "whole", func(transaction) error {
+				err := inGoroutine(func() error { return f.write(ctx, tx, "undone") })
+				return errors.Join(err, outbox.Snooze(time.Hour))
+			})
+		})
+	})
+}
+
+func inGoroutine(work func() error) error {
+	outcome := make(chan error)
+	go func() { outcome <- work() }()
+	return <-outcome
 }
 
 // rollBackOver rolls a savepoint back after another goroutine has used the outer transaction.
 func rollBackOver(ctx context.Context, tx transaction, work func() error) (err error) {
 	_ = nest(ctx, tx, "optional", func(transaction) error {
-		var other sync.WaitGroup
-		other.Go(func() { err = work() })
-		other.Wait()
+		err = inGoroutine(work)
 		return io.EOF
 	})
 	return err
 }
 
-func TestARollbackOfAnotherGoroutinesWriteFailsTheAttempt(t *testing.T) {
+func TestARollbackOfAnotherGoroutinesStatementFailsTheAttempt(t *testing.T) {
 	for name, write := range map[string]func(context.Context, *fixture, transaction) error{
 		"INSERT": func(ctx context.Context, f *fixture, tx transaction) error { return f.write(ctx, tx, "needed") },
+		"SELECT": func(ctx context.Context, _ *fixture, tx transaction) error { return tx.exec(ctx, "SELECT 1") },
 		"Enqueue": func(ctx context.Context, _ *fixture, tx transaction) error {
 			_, err := tx.enqueue(ctx, order("needed", nil))
 			return err
@@ -112,16 +222,6 @@ func TestARollbackOfAnotherGoroutinesWriteFailsTheAttempt(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestARollbackOverAnotherGoroutinesReadPasses(t *testing.T) {
-	forEach(t, drivers, func(t *testing.T, f *fixture, c client) {
-		handleOnce(f, c, func(ctx context.Context, tx transaction) error {
-			read := func() error { return tx.exec(ctx, "SELECT count(*) FROM effects WHERE queue IN ($1)", f.name) }
-			return errors.Join(rollBackOver(ctx, tx, read), f.write(ctx, tx, "kept"))
-		})
-		equal(t, "effects", f.effects(), "kept")
-	})
 }
 
 func TestASavepointCoversTheOuterTransactionOfItsGoroutine(t *testing.T) {
@@ -159,14 +259,11 @@ func TestAHandlerSnoozesInsideASavepointOfAHook(t *testing.T) {
 func TestSoundSavepointsPass(t *testing.T) {
 	forEach(t, drivers, func(t *testing.T, f *fixture, c client) {
 		handleOnce(f, c, func(ctx context.Context, tx transaction) error {
-			limited, cancel := context.WithTimeout(ctx, time.Hour)
-			keptErr := nest(limited, tx, "kept", func(inner transaction) (err error) {
-				var other sync.WaitGroup
-				other.Go(func() { err = f.write(limited, inner, "kept") })
-				other.Wait()
-				return err
+			keptErr := nest(ctx, tx, "kept", func(inner transaction) error {
+				limited, cancel := context.WithTimeout(ctx, time.Hour)
+				defer cancel()
+				return inGoroutine(func() error { return f.write(limited, inner, "kept") })
 			})
-			cancel()
 
 			failing, fail := context.WithCancelCause(ctx)
 			defer fail(nil)

@@ -56,8 +56,8 @@ func enqueue(ctx context.Context, tx *gorm.DB, event outbox.Outgoing) (string, e
 
 // inTx returns a session of GORM that runs in the handler's transaction.
 func inTx(ctx context.Context, db *gorm.DB, tx *sql.Tx) *gorm.DB {
-	session := db.WithContext(ctx)
-	session.Statement.ConnPool = tx
+	session := db.Session(&gorm.Session{Context: ctx, SkipDefaultTransaction: true})
+	session.Statement.ConnPool = outboxsql.ForGORM(tx)
 	return session
 }
 

@@ -99,7 +99,12 @@ func TestAHandlerNestsTransactionsWithPrepareStmtAndAFullPool(t *testing.T) {
 // handleInTest returns the outcome of a handler that gets the root *gorm.DB and the session of its transaction.
 func handleInTest(t *testing.T, handle func(ctx context.Context, db, session *gorm.DB) error) error {
 	t.Helper()
-	db, pool := open(t, fixture.New(t), &gorm.Config{}, 2)
+	return handleWith(t, &gorm.Config{}, handle)
+}
+
+func handleWith(t *testing.T, config *gorm.Config, handle func(ctx context.Context, db, session *gorm.DB) error) error {
+	t.Helper()
+	db, pool := open(t, fixture.New(t), config, 2)
 	queue := outbox.NewQueue(fixture.Queue, outboxsql.New(pool), outbox.Options{})
 	outbox.OnKind(queue, orderPlaced, func(ctx context.Context, tx *sql.Tx, _ outbox.Event[Placed]) error {
 		return handle(ctx, db, inTx(ctx, db, tx))
@@ -110,16 +115,84 @@ func handleInTest(t *testing.T, handle func(ctx context.Context, db, session *go
 	return outboxtest.Handle(t.Context(), queue, tx, orderPlaced.New("1", Placed{ID: 1, Total: "1"}))
 }
 
-func TestBeginAndCommitInAHandlerNameTheRemedy(t *testing.T) {
-	err := handleInTest(t, func(_ context.Context, _, session *gorm.DB) error {
-		tx := session.Begin()
-		tx.Create(&Invoice{OrderID: 1, Total: "1"})
-		tx.Commit()
-		return nil
-	})
-	if !errors.Is(err, outbox.ErrRefused) || !strings.Contains(err.Error(), "Transaction()") {
-		t.Errorf("got %v, want a refusal that names Transaction()", err)
+func expectRefusal(t *testing.T, err error, remedy string) {
+	t.Helper()
+	if !errors.Is(err, outbox.ErrRefused) || !strings.Contains(err.Error(), remedy) {
+		t.Errorf("got %v, want a refusal that names %s", err, remedy)
 	}
+}
+
+func create(tx *gorm.DB) error { return tx.Create(&Invoice{OrderID: 1, Total: "1"}).Error }
+
+func TestBeginInAHandlerFailsTheAttempt(t *testing.T) {
+	for name, use := range map[string]func(tx *gorm.DB){
+		"no end": func(tx *gorm.DB) { _ = create(tx) },
+		"Commit": func(tx *gorm.DB) {
+			_ = create(tx)
+			tx.Commit()
+		},
+		"Commit after a success": func(tx *gorm.DB) {
+			if create(tx) == nil {
+				tx.Commit()
+			}
+		},
+		"deferred Rollback": func(tx *gorm.DB) {
+			defer tx.Rollback()
+			if create(tx) == nil {
+				tx.Commit()
+			}
+		},
+	} {
+		for _, prepares := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, ",PrepareStmt=", prepares), func(t *testing.T) {
+				config := &gorm.Config{PrepareStmt: prepares}
+				err := handleWith(t, config, func(_ context.Context, _, session *gorm.DB) error {
+					use(session.Begin())
+					return nil
+				})
+				expectRefusal(t, err, "Transaction()")
+			})
+		}
+	}
+}
+
+// GORM shares its prepared statements between all sessions, but database/sql binds each to one *sql.DB.
+func TestASessionWithPrepareStmtFailsTheAttemptAndSpoilsNoOther(t *testing.T) {
+	for _, isCached := range []bool{false, true} {
+		t.Run(fmt.Sprint("cached=", isCached), func(t *testing.T) {
+			err := handleWith(t, &gorm.Config{PrepareStmt: true}, func(_ context.Context, db, session *gorm.DB) error {
+				if isCached {
+					fixture.Check(t, create(db))
+				}
+				_ = create(session.Session(&gorm.Session{PrepareStmt: true}))
+				if err := create(db); err != nil {
+					t.Error("outside the handler's transaction:", err)
+				}
+				return nil
+			})
+			expectRefusal(t, err, "PrepareStmt")
+		})
+	}
+}
+
+func expectTotals(t *testing.T, session *gorm.DB, want string) {
+	t.Helper()
+	var totals []string
+	fixture.Check(t, session.Model(&Invoice{}).Order("id").Pluck("total", &totals).Error)
+	if got := strings.Join(totals, ""); got != want {
+		t.Errorf("got the totals %q, want %q", got, want)
+	}
+}
+
+func TestAHandlerWritesThroughConnectionAndInBatches(t *testing.T) {
+	fixture.Check(t, handleInTest(t, func(ctx context.Context, _, session *gorm.DB) error {
+		limited, cancel := context.WithTimeout(ctx, time.Hour)
+		defer cancel()
+		fixture.Check(t, session.Connection(create))
+		fixture.Check(t, session.WithContext(limited).CreateInBatches([]Invoice{{Total: "2"}, {Total: "3"}}, 1).Error)
+		expectTotals(t, session, "123")
+		return nil
+	}))
 }
 
 func TestAHandlerCannotEnqueueInATransactionOfTheRoot(t *testing.T) {
@@ -145,9 +218,34 @@ func TestANestedTransactionThatTimesOutFailsTheAttempt(t *testing.T) {
 		})
 		return write(session, "1")
 	})
-	if !errors.Is(err, outbox.ErrRefused) {
-		t.Errorf("got %v, want ErrRefused", err)
-	}
+	expectRefusal(t, err, "handler's context")
+}
+
+func TestANestedTransactionThatIsCancelledFailsTheAttempt(t *testing.T) {
+	err := handleInTest(t, func(ctx context.Context, _, session *gorm.DB) error {
+		limited, cancel := context.WithCancel(ctx)
+		defer cancel()
+		_ = session.WithContext(limited).Transaction(func(tx *gorm.DB) error {
+			defer cancel()
+			return errors.Join(write(tx, "1"), errPlanned)
+		})
+		return nil
+	})
+	expectRefusal(t, err, "handler's context")
+}
+
+func TestANestedTransactionWithTheHandlersContextMayLimitItsCalls(t *testing.T) {
+	fixture.Check(t, handleInTest(t, func(ctx context.Context, _, session *gorm.DB) error {
+		for total, outcome := range []error{nil, errPlanned, nil} {
+			_ = session.WithContext(ctx).Transaction(func(tx *gorm.DB) error {
+				limited, cancel := context.WithTimeout(ctx, time.Hour)
+				defer cancel()
+				return errors.Join(write(tx.WithContext(limited), fmt.Sprint(total)), outcome)
+			})
+		}
+		expectTotals(t, session, "02")
+		return nil
+	}))
 }
 
 // hookedOrder enqueues its event in a hook.

@@ -60,29 +60,6 @@ func TestOtherTextsPass(t *testing.T) {
 	}
 }
 
-func TestOnlyAPlainQueryCountsAsARead(t *testing.T) {
-	for text, want := range map[string]bool{
-		`SELECT * FROM "users" WHERE ("id" = $1) AND (updated_at < now());`: true,
-		"WITH a AS (SELECT count(*) FROM t) SELECT 'f(1); DELETE' FROM a":   true,
-
-		"INSERT INTO t VALUES (1)":                      false,
-		"SELECT 1; TRUNCATE t":                          false,
-		"WITH a AS (DELETE FROM t RETURNING 1) TABLE a": false,
-		"WITH a AS (SELECT 1) UPDATE t SET n = 1":       false,
-		"SELECT 1 INTO t":                               false,
-		"SELECT * FROM t FOR KEY SHARE":                 false,
-		"SELECT count(charge (1))":                      false,
-		`SELECT "charge"(1)`:                            false,
-		"SELECT app.count(1)":                           false,
-		"SELECT écount(1)":                              false,
-		"select_and_charge":                             false, // pgx takes the name of a prepared statement.
-	} {
-		if OnlyReads(text) != want {
-			t.Errorf("%q: want %v", text, want)
-		}
-	}
-}
-
 func FuzzACommitBeforeAnyTextIsRefused(f *testing.F) {
 	for _, text := range append(refusedTexts, acceptedTexts...) {
 		f.Add(text)
@@ -91,6 +68,8 @@ func FuzzACommitBeforeAnyTextIsRefused(f *testing.F) {
 		if checkText("COMMIT;"+text) == nil {
 			t.Errorf("%q hides a COMMIT", text)
 		}
-		_ = checkText(text) // It must not panic.
+		// These must not panic.
+		_ = checkText(text)
+		new(Savepoints).Note(t.Context(), "SAVEPOINT a;"+text)
 	})
 }

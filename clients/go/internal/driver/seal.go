@@ -27,8 +27,8 @@ type Seal struct {
 	Handle any
 	// Cleanup is set by an adapter that has something to free after End. It may use the connection.
 	Cleanup func()
-	// Verify is set by an adapter that can find a reason against the commit. End calls it, unless a call is running.
-	Verify func() error
+	// Savepoints must be told of each statement, inside Do.
+	Savepoints Savepoints
 
 	turn sync.Mutex // is held during a call
 
@@ -139,8 +139,8 @@ func (s *Seal) End() Ending {
 	if ending.IsBusy && ending.Refusal == nil {
 		ending.Refusal = errUnfinished
 	}
-	if ending.Refusal == nil && s.Verify != nil {
-		ending.Refusal = s.Verify()
+	if ending.Refusal == nil {
+		ending.Refusal = s.Savepoints.verify(0)
 	}
 	s.refusal = errEnded
 	return ending

@@ -1,6 +1,10 @@
 package driver
 
-import "strings"
+import (
+	"cmp"
+	"iter"
+	"strings"
+)
 
 // skeleton returns SQL in lower case, with "?" for each string or quoted name, and one space for any run of
 // comments and white space.
@@ -21,6 +25,30 @@ func skeleton(sql string) string {
 		sql = sql[length:]
 	}
 	return strings.ToLower(string(out))
+}
+
+// outlines yields the first and the last word of each statement: in lower case, or as it is between its quotes.
+func outlines(sql string) iter.Seq2[string, string] {
+	return func(yield func(first, last string) bool) {
+		var first, last string
+		for sql != "" {
+			token := sql[:max(spaceLength(sql), quotedLength(sql), wordLength(sql), 1)]
+			sql = sql[len(token):]
+			switch {
+			case token == ";":
+				if !yield(first, last) {
+					return
+				}
+				first, last = "", ""
+			case token[0] == '"':
+				last = strings.TrimSuffix(token[1:], `"`)
+			case isLetter(token[0]):
+				last = strings.ToLower(token)
+				first = cmp.Or(first, last)
+			}
+		}
+		yield(first, last)
+	}
 }
 
 func isLetter(c byte) bool {
