@@ -100,4 +100,11 @@ if (is_since($release, '1.6.0'))
 	is(messages_of_kit() . owner($leftovers), '0', 'the next run drops such tables');
 }
 
+my $fill_factors = q{SELECT string_agg(reloptions[1], ' ' ORDER BY relname) FROM pg_class
+	WHERE relname IN ('queued_message_age', 'queued_message_event')};
+
+is(messages_of_kit() . owner($fill_factors), 'fillfactor=45 fillfactor=45', "the update leaves room in a queue's indexes");
+owner('ALTER INDEX outbox.queued_message_event SET (fillfactor = 70)');
+is(messages_of_kit() . owner($fill_factors), 'fillfactor=45 fillfactor=70', 'a later run does not alter them again');
+
 done_testing();
