@@ -8,6 +8,7 @@ import pytest
 from pg_outbox import Worker
 from pg_outbox._driver.transaction import DriverTransaction
 from pg_outbox._executor.attempt import current_attempt
+from pg_outbox._worker.poller import Poller
 from pg_outbox.psycopg import AsyncQueue, Queue
 
 # A worker receives ahead once it has handled some messages.
@@ -21,6 +22,24 @@ LEASED = """
 
 def leased_after(shop, name):
     return [later for (later,) in shop.connection.execute(LEASED, [shop.queue, name])]
+
+
+async def test_a_backlog_is_received_before_the_slot_runs_dry(shop, monkeypatch):
+    queue = AsyncQueue(shop.queue, psycopg.AsyncConnection.connect)
+    # The first receive() then gets the messages up to "20", and none is given back for having waited.
+    monkeypatch.setattr(Poller, "ahead", lambda poller: 20)
+    monkeypatch.setattr("pg_outbox._worker.loop.MAX_WAIT", 60)
+
+    @queue.on("placed")
+    async def handle(event, connection):
+        while event.aggregate_id == "15" and not leased_after(shop, "20"):  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+        await connection.execute(INSERT, [event.aggregate_id])
+
+    shop.put(*NAMES)
+    async with asyncio.timeout(20), Worker(queue, concurrency=1, until_idle=True) as worker:
+        await worker.wait()
+    assert (shop.effects(), shop.errors()) == (NAMES, {})
 
 
 def test_a_failed_commit_costs_the_next_message_nothing(shop):

@@ -31,7 +31,7 @@ class Batch:
     def __init__(self, messages: list[Message]) -> None:
         self.parts = [messages]
         self.first_message = messages[0]
-        self._received_at = time.monotonic()
+        self.received_at = time.monotonic()
         self._uncommitted = len(messages)
         self._first_error: BaseException | None = None
 
@@ -67,7 +67,7 @@ class Batch:
 
     def release_late_parts(self) -> list[GivenBack]:
         """Call it before a part is tried. The parts that wait for it would lose an attempt when their lease ends."""
-        if len(self.parts) < 2 or time.monotonic() - self._received_at < BATCH_LEASE / 2:
+        if len(self.parts) < 2 or time.monotonic() - self.received_at < BATCH_LEASE / 2:
             return []
         first = self.parts.pop(0)
         late = self.abandon()
