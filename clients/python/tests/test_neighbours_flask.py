@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from contextlib import contextmanager
+from unittest.mock import Mock
 
 import pytest
 from flask import Flask, abort
@@ -192,3 +193,21 @@ def test_a_plain_hook_that_does_not_commit_its_write_is_an_error(shop, queue, ca
     errors = ["commit()" in record.message for record in caplog.records if record.levelname == "ERROR"]
     assert errors == ([] if commits or way == "only a read" else [True])
     assert (shop.effects() != ["handler"]) == (commits and way not in ("event", "only a read"))
+
+
+def test_a_session_that_a_plain_hook_uses_keeps_its_own_close(shop, queue):
+    queue.on("placed")(lambda event, session: save("handler"))
+    spies = []
+
+    @queue.around
+    @contextmanager
+    def audit(event):
+        yield
+        session = db.session()
+        session.close = Mock(wraps=session.close)
+        spies.append(session.close)
+        Effect.query.count()
+
+    shop.put("1")
+    shop.work(queue)
+    assert [spy.called for spy in spies] == [True]

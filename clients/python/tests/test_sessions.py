@@ -5,6 +5,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
+from queue import SimpleQueue
 from uuid import uuid4
 
 import psycopg
@@ -238,6 +239,25 @@ def test_a_worker_does_not_wait_for_the_applications_executor(shop):
 
     shop.put("1")
     assert asyncio.run(work())
+
+
+async def test_a_cancelled_search_of_the_functions_does_not_block_the_event_loop(monkeypatch):
+    has_begun, may_end, outcomes = threading.Event(), threading.Event(), SimpleQueue()
+
+    def learn_slowly(leftovers, sources):
+        has_begun.set()
+        outcomes.put(may_end.wait(10))
+
+    async def fetch_nothing(statement):
+        return []
+
+    monkeypatch.setattr(Leftovers, "learn", learn_slowly)
+    reading = asyncio.create_task(Leftovers().read(fetch_nothing))
+    await asyncio.to_thread(has_begun.wait)
+    reading.cancel()
+    await asyncio.wait([reading])
+    may_end.set()
+    assert await asyncio.to_thread(outcomes.get)
 
 
 def test_a_locked_table_that_a_function_reads_does_not_stop_the_worker(shop, functions):
