@@ -96,10 +96,8 @@ def count_consumed(queue: str, count: int) -> None:
 class Observation:
     """The span and the duration of an attempt. The span stays current for the rest of the caller's context."""
 
-    def __init__(self, queue: str, messages: Sequence["Message"], *, is_batch: bool) -> None:
-        self._api = api = _open_telemetry()
-        if not api:
-            return
+    def __init__(self, api: _OpenTelemetry, queue: str, messages: Sequence["Message"], *, is_batch: bool) -> None:
+        self._api: _OpenTelemetry | None = api
         self._began_at = time.monotonic()
         self._attributes = _attributes_of(queue)
         traces = [api.propagator.extract(_trace_of(message)) for message in messages]
@@ -128,6 +126,11 @@ class Observation:
         self._span.end()
         if has_begun:
             api.duration.record(time.monotonic() - self._began_at, self._attributes | failure)
+
+
+def observe(queue: str, messages: Sequence["Message"], *, is_batch: bool) -> Observation | None:
+    api = _open_telemetry()
+    return Observation(api, queue, messages, is_batch=is_batch) if api else None
 
 
 @contextmanager

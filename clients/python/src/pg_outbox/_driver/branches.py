@@ -19,11 +19,14 @@ class Branches:
 
     def have_ended(self) -> bool:
         """Call it in the attempt's own thread or task, when the seal lets nothing pass any more."""
-        others = self._callers - {self._current()}
-        return all(not each.is_alive() if isinstance(each, threading.Thread) else each.done() for each in others)
+        return all(map(_has_ended, self._callers - {self._current()}))
 
     def _current(self) -> _Runner:
         return current_runner() if self._is_async else threading.current_thread()
+
+
+def _has_ended(runner: _Runner) -> bool:
+    return not runner.is_alive() if isinstance(runner, threading.Thread) else runner.done()
 
 
 def current_runner() -> _Runner:
