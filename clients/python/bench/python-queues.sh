@@ -26,6 +26,7 @@ install_python() {
 #   batches   a handler for batches of that size
 #   inbox     SIZE connections that have the table "events" in memory, and call inbox_accept() in place of take()
 #   loop      the plain loop, which handles one message at a time
+#   bare      SIZE handlers of single messages without a library, each attempt in a new thread
 start_consumer() {
 	if [ "$1" = loop ]; then
 		git -C "$ROOT" show "$LOOP_COMMIT:examples/python/handler.py" |
@@ -33,6 +34,8 @@ start_consumer() {
 	fi
 	if [ "$2" = typescript ]; then
 		node "$QUEUES/handlers.mjs" "$durable" "$1" "$3" &
+	elif [ "$1" = bare ]; then
+		"$python" "$WORK/src/clients/python/bench/bare.py" "$durable" "$3" &
 	else
 		PYTHONPATH=${python_sources:-$WORK/src}/clients/python/src:$WORK "$python" \
 			"$WORK/src/clients/python/bench/handlers.py" "$durable" "$@" &

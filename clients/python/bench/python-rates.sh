@@ -20,6 +20,7 @@ run_python_rates() {
 	start_both_versions
 	send_both_backlogs
 	copy_events tree release
+	turns+=("of_site tree bare short $short_backlog $short_backlog bare psycopg $CONCURRENCY")
 	for client in "${CLIENTS[@]}"; do
 		for site in tree release; do
 			turns+=("of_site $site ${client}_single short $short_backlog $short_backlog queue $client $CONCURRENCY")
@@ -34,6 +35,7 @@ run_python_rates() {
 			record_ratios "${figure}_to_release" "tree_$figure" "release_$figure"
 		done
 	done
+	record_ratios bare_to_release tree_bare release_psycopg_single
 }
 
 report_python_rates() {
@@ -42,6 +44,7 @@ report_python_rates() {
 		## python-rates: Python against $release
 
 		The handlers are those of \`python-queues\`. Each library runs on a server of its own version.
+		The bare loop has no library, and only starts a thread for each attempt.
 
 	TEXT
 	table_head 'messages/s' "$release" 'this commit' "this commit / $release"
@@ -53,4 +56,6 @@ report_python_rates() {
 			target "$client, $kind: this commit / $release" "${figure}_to_release" at_least 1
 		done
 	done
+	table_row 'psycopg, single: the bare loop' "$(spread release_psycopg_single)" "$(spread tree_bare)" \
+		"$(spread bare_to_release 2)"
 }
