@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"math/big"
 	"net"
 	"net/netip"
 	"reflect"
@@ -118,9 +119,16 @@ func TestDecodeRefusesANullThatItsFieldCannotHold(t *testing.T) {
 	type Shadowed struct {
 		Note  string
 		Depth int
+		Width *int
+		Count int
+	}
+	type Tagged struct {
+		W int  `json:"Width"`
+		C *int `json:"Count"`
 	}
 	type order struct {
 		*Shadowed
+		Tagged
 		placed
 		Note   *string
 		Name   string `json:"name,omitempty"`
@@ -129,6 +137,8 @@ func TestDecodeRefusesANullThatItsFieldCannotHold(t *testing.T) {
 		Upper  int  `json:"CODE"`
 		Total  json.Number
 		At     time.Time
+		Day    struct{ time.Time }
+		Big    big.Int
 		Host   netip.Addr
 		Line   placed
 		Lines  []*placed
@@ -143,6 +153,9 @@ func TestDecodeRefusesANullThatItsFieldCannotHold(t *testing.T) {
 		"Depth":           `{"Depth": null}`,
 		"Total":           `{"Total": null}`,
 		"At":              `{"At": null}`,
+		"Day":             `{"Day": null}`,
+		"Big":             `{"Big": null}`,
+		"Width":           `{"Width": null}`,
 		"Host":            `{"Host": null}`,
 		"Line":            `{"Line": null}`,
 		"Lines[1].cents":  `{"Lines": [null, {"cents": null}]}`,
@@ -156,7 +169,15 @@ func TestDecodeRefusesANullThatItsFieldCannotHold(t *testing.T) {
 		}
 	}
 	refuses[[]int](t, `[1, null]`)
-	decodes(t, `{"Note": null, "code": null, "name": "null"}`, order{Name: "null"})
+	decodes(t, `{"Note": null, "Count": null, "code": null, "name": "null"}`, order{Name: "null"})
+}
+
+// optional tells a null from a missing member, and cannot be encoded.
+type optional struct{ isSet bool }
+
+func (o *optional) UnmarshalJSON([]byte) error {
+	o.isSet = true
+	return nil
 }
 
 func TestDecodeKeepsANullThatItsFieldCanHold(t *testing.T) {
@@ -174,6 +195,7 @@ func TestDecodeKeepsANullThatItsFieldCanHold(t *testing.T) {
 	decodes(t, `{"Pointer": null, "At": null, "Map": null, "Slice": null, "Any": [null], "Raw": null, "Own": null,
 		"Skipped": null, "-": null, "hidden": null, "unknown": {"Pointer": null}}`,
 		nullable{Any: []any{nil}, Raw: json.RawMessage("null"), hidden: 0})
+	decodes(t, `[null]`, []optional{{isSet: true}})
 }
 
 func TestDecodeRefusesAPayloadThatFillsNothing(t *testing.T) {

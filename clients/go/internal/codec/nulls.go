@@ -3,12 +3,12 @@ package codec
 import (
 	"bytes"
 	"cmp"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"reflect"
 	"slices"
 	"strings"
-	"time"
 )
 
 // checkNulls refuses a null that encoding/json has skipped, because a zero value would stand in for it.
@@ -27,7 +27,7 @@ func checkNulls(t reflect.Type, body []byte) error {
 func findNull(t reflect.Type, value any, path string) error {
 	switch {
 	case value == nil && !holdsNull(t):
-		return fmt.Errorf("%q is null, which the type %s cannot hold: use a pointer, *%[2]s",
+		return fmt.Errorf("%q is null, which the type %s cannot hold: use a pointer, such as *string",
 			strings.TrimPrefix(path, "."), t)
 	case value == nil, t.Kind() == reflect.Interface, decodesItself(t):
 		return nil
@@ -51,14 +51,22 @@ func findNull(t reflect.Type, value any, path string) error {
 	return nil
 }
 
-// holdsNull trusts UnmarshalJSON, except that of time.Time, which ignores a null. UnmarshalText never sees one.
+// holdsNull asks a type that has UnmarshalJSON. Many ignore a null, as time.Time does, and are then encoded as a value.
 func holdsNull(t reflect.Type) bool {
 	switch t.Kind() {
 	case reflect.Pointer, reflect.Map, reflect.Slice, reflect.Interface:
 		return true
 	}
-	isEmpty := t.Kind() == reflect.Struct && t.NumField() == 0
-	return isEmpty || reflect.PointerTo(t).Implements(jsonUnmarshaler) && t != reflect.TypeFor[time.Time]()
+	probe := reflect.New(t)
+	decoder, ok := probe.Interface().(json.Unmarshaler)
+	if !ok {
+		return t.Kind() == reflect.Struct && t.NumField() == 0
+	}
+	if decoder.UnmarshalJSON([]byte("null")) == nil && !probe.Elem().IsZero() {
+		return true
+	}
+	encoded, _ := json.Marshal(decoder) // After an error, it is empty.
+	return string(encoded) == "null"
 }
 
 // memberType returns the type that a map or a struct has for a member of an object. An unknown member is an any.
@@ -78,26 +86,41 @@ func memberType(t reflect.Type, name string) reflect.Type {
 	return cmp.Or(ofOtherCase, reflect.TypeFor[any]())
 }
 
-// fieldsOf returns a struct's fields with their names in JSON. Its own come before those of embedded structs.
+// fieldsOf returns a struct's fields with their names in JSON, in the order in which they win a name: the less deeply
+// embedded ones first, and among those the tagged ones.
 func fieldsOf(t reflect.Type) (fields []reflect.StructField) {
-	structs := []reflect.Type{t}
-	for i := 0; i < len(structs); i++ {
-		for field := range structs[i].Fields() {
-			tag := field.Tag.Get("json")
-			name, _, _ := strings.Cut(tag, ",")
-			inner := field.Type
-			if inner.Kind() == reflect.Pointer {
-				inner = inner.Elem()
-			}
-			switch isEmbedded := field.Anonymous && inner.Kind() == reflect.Struct; {
-			case tag == "-", !field.IsExported() && !isEmbedded:
-			case name != "" || !isEmbedded:
-				field.Name = cmp.Or(name, field.Name)
-				fields = append(fields, field)
-			case !slices.Contains(structs, inner):
-				structs = append(structs, inner)
+	seen := []reflect.Type{t}
+	for level := seen; len(level) > 0; {
+		var untagged []reflect.StructField
+		deeper := len(seen)
+		for _, each := range level {
+			for field := range each.Fields() {
+				tag := field.Tag.Get("json")
+				name, _, _ := strings.Cut(tag, ",")
+				switch inner := embeddedStruct(field); {
+				case tag == "-", !field.IsExported() && inner == nil:
+				case name != "":
+					field.Name = name
+					fields = append(fields, field)
+				case inner == nil:
+					untagged = append(untagged, field)
+				case !slices.Contains(seen, inner):
+					seen = append(seen, inner)
+				}
 			}
 		}
+		fields, level = append(fields, untagged...), seen[deeper:]
 	}
 	return fields
+}
+
+func embeddedStruct(field reflect.StructField) reflect.Type {
+	t := field.Type
+	if t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	if field.Anonymous && t.Kind() == reflect.Struct {
+		return t
+	}
+	return nil
 }
