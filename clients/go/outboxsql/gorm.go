@@ -4,16 +4,13 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"strings"
 
 	"pgoutbox.invalid/outbox/v2"
 )
 
-var (
-	errBegin = fmt.Errorf("%w: GORM cannot begin a transaction in a handler: replace Begin() and Commit() by "+
-		"Transaction(), and give the handler's session SkipDefaultTransaction", outbox.ErrRefused)
-	errPrepare = fmt.Errorf("%w: GORM cannot share prepared statements with a handler: remove PrepareStmt from its "+
-		"gorm.Session. It may stay in gorm.Config", outbox.ErrRefused)
-)
+var errPrepare = fmt.Errorf("%w: GORM cannot share prepared statements with a handler: remove PrepareStmt from its "+
+	"gorm.Session. It may stay in gorm.Config", outbox.ErrRefused)
 
 // ConnPool has the methods of GORM's interface of that name.
 type ConnPool interface {
@@ -25,11 +22,11 @@ type ConnPool interface {
 
 // ForGORM returns a handler's transaction for a session of GORM:
 //
-//	session := db.Session(&gorm.Session{Context: ctx, SkipDefaultTransaction: true})
+//	session := db.WithContext(ctx)
 //	session.Statement.ConnPool = outboxsql.ForGORM(tx)
 //
-// Begin() on that session fails the attempt. With the bare tx, GORM would skip the writes that follow, and tell only
-// the handler. A transaction that is not a handler's is returned as it is.
+// That session's Transaction() is rolled back even if its context has ended. With the bare tx, that context would
+// fail the attempt. A transaction that is not a handler's is returned as it is.
 func ForGORM(tx *sql.Tx) ConnPool {
 	if guard := guardOf(tx); guard != nil {
 		return &gormTx{tx, guard}
@@ -43,10 +40,12 @@ type gormTx struct {
 	guard *guardedConn
 }
 
-func (g *gormTx) GetDBConn() (*sql.DB, error) { return g.guard.db, nil }
-
-func (g *gormTx) BeginTx(context.Context, *sql.TxOptions) (*sql.Tx, error) {
-	return g.Tx, g.guard.seal.Refuse(errBegin)
+// ExecContext sends a savepoint's statements in any case, because GORM ignores their errors.
+func (g *gormTx) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
+	if strings.HasPrefix(query, "SAVEPOINT ") || strings.HasPrefix(query, "ROLLBACK TO ") {
+		ctx = context.WithoutCancel(ctx)
+	}
+	return g.Tx.ExecContext(ctx, query, args...)
 }
 
 // PrepareContext keeps the guard's statements out of GORM's cache, where they would fail all other transactions.

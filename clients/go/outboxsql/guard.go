@@ -24,9 +24,7 @@ type session interface {
 // guard returns a transaction whose calls pass the seal, and then go to the session.
 // A *sql.Tx is a struct, which cannot be wrapped. So the seal lies below it, in a driver with one connection.
 func guard(inner session, seal *driver.Seal) (*sql.Tx, error) {
-	guarded := &guardedConn{inner: inner, seal: seal}
-	db := sql.OpenDB(guarded)
-	guarded.db = db
+	db := sql.OpenDB(&guardedConn{inner, seal})
 	tx, err := db.Begin()
 	if err != nil {
 		return nil, errors.Join(err, db.Close())
@@ -55,7 +53,6 @@ func guardOf(tx *sql.Tx) (guard *guardedConn) {
 type guardedConn struct {
 	inner session
 	seal  *driver.Seal
-	db    *sql.DB
 }
 
 func (g *guardedConn) Connect(context.Context) (sqldriver.Conn, error) { return g, nil }

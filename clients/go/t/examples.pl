@@ -48,7 +48,7 @@ sub check_edition
 in_both_editions(\&check_edition);
 
 local $ENV{DATABASE_URL} = $node->connstr('postgres') . ' user=' . $node->safe_psql('postgres', 'SELECT current_user');
-check_go_tests($examples, "./$_") foreach sort keys %program;
+check_go_tests($examples, '-race', "./$_") foreach sort keys %program;
 
 # bun.Tx has the methods of *sql.Tx, but would put the arguments into the statement's text.
 my $wrong = PostgreSQL::Test::Utils::tempdir('wrong') . '/main.go';

@@ -61,12 +61,30 @@ func placeOrder(ctx context.Context, db *bun.DB, order Placed) (eventID string, 
 	return eventID, err
 }
 
+// newJoiner returns a function that gives a handler's transaction the type bun.Tx, which is a bun.IDB.
+// Only bun can make such a value, so the function copies one that has ended.
+func newJoiner(ctx context.Context, db *bun.DB) (func(*sql.Tx) bun.Tx, error) {
+	ended, err := db.BeginTx(ctx, nil)
+	if err != nil {
+		return nil, err
+	}
+	return func(tx *sql.Tx) bun.Tx {
+		joined := ended
+		joined.Tx = tx
+		return joined
+	}, ended.Rollback()
+}
+
 func makeInvoices(ctx context.Context, db *bun.DB) error {
+	join, err := newJoiner(ctx, db)
+	if err != nil {
+		return err
+	}
 	queue := outbox.NewQueue("invoicing", outboxsql.New(db.DB), outbox.Options{})
 	outbox.OnKind(queue, orderPlaced, func(ctx context.Context, tx *sql.Tx, e outbox.Event[Placed]) error {
-		// Conn() puts a query into the handler's transaction. A query without it would commit by itself.
+		// A query on db would commit by itself.
 		invoice := Invoice{OrderID: e.Payload.ID, Total: e.Payload.Total.String()}
-		if _, err := db.NewInsert().Conn(tx).Model(&invoice).Exec(ctx); err != nil {
+		if _, err := join(tx).NewInsert().Model(&invoice).Exec(ctx); err != nil {
 			return err
 		}
 		_, err := outboxsql.Enqueue(ctx, tx, invoiceIssued.New(e.AggregateID, Issued{Total: e.Payload.Total}))

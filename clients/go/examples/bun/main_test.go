@@ -56,31 +56,18 @@ func TestAHandlersQueriesCommitOnlyWithTheAttempt(t *testing.T) {
 	shop.Expect("SELECT string_agg(order_id || ':' || total, ' ' ORDER BY order_id) FROM invoices", "1:21 2:21")
 }
 
-// bunTx puts the handler's transaction into a bun.Tx, which only bun can make.
-func bunTx(ctx context.Context, db *bun.DB, tx *sql.Tx) (bun.Tx, error) {
-	wrapper, err := db.BeginTx(ctx, nil)
-	if err != nil {
-		return wrapper, err
-	}
-	err = wrapper.Rollback()
-	wrapper.Tx = tx
-	return wrapper, err
-}
-
 func TestANestedRunInTxFailsTheAttemptOnlyIfItsRollbackIsLost(t *testing.T) {
 	shop := fixture.New(t)
 	db := open(t, shop)
+	join, err := newJoiner(t.Context(), db)
+	fixture.Check(t, err)
 
 	queue := outbox.NewQueue(fixture.Queue, outboxsql.New(db.DB), outbox.Options{})
 	outbox.OnKind(queue, orderPlaced, func(ctx context.Context, tx *sql.Tx, e outbox.Event[Placed]) error {
-		outer, err := bunTx(ctx, db, tx)
-		if err != nil {
-			return err
-		}
 		limited, cancel := context.WithCancel(ctx)
 		defer cancel()
 		for total, outcome := range []error{nil, errors.New("a planned failure")} {
-			_ = outer.RunInTx(limited, nil, func(ctx context.Context, inner bun.Tx) error {
+			_ = join(tx).RunInTx(limited, nil, func(ctx context.Context, inner bun.Tx) error {
 				_, err := inner.NewInsert().Model(&Invoice{OrderID: e.Attempt, Total: strconv.Itoa(total)}).Exec(ctx)
 				if outcome != nil && e.Attempt == 1 {
 					cancel()

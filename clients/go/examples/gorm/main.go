@@ -56,7 +56,7 @@ func enqueue(ctx context.Context, tx *gorm.DB, event outbox.Outgoing) (string, e
 
 // inTx returns a session of GORM that runs in the handler's transaction.
 func inTx(ctx context.Context, db *gorm.DB, tx *sql.Tx) *gorm.DB {
-	session := db.Session(&gorm.Session{Context: ctx, SkipDefaultTransaction: true})
+	session := db.WithContext(ctx)
 	session.Statement.ConnPool = outboxsql.ForGORM(tx)
 	return session
 }

@@ -125,32 +125,28 @@ func expectRefusal(t *testing.T, err error, remedy string) {
 func create(tx *gorm.DB) error { return tx.Create(&Invoice{OrderID: 1, Total: "1"}).Error }
 
 func TestBeginInAHandlerFailsTheAttempt(t *testing.T) {
-	for name, use := range map[string]func(tx *gorm.DB){
-		"no end": func(tx *gorm.DB) { _ = create(tx) },
-		"Commit": func(tx *gorm.DB) {
+	for name, use := range map[string]func(tx *gorm.DB) error{
+		"Commit": func(tx *gorm.DB) error {
 			_ = create(tx)
 			tx.Commit()
+			return nil
 		},
-		"Commit after a success": func(tx *gorm.DB) {
-			if create(tx) == nil {
-				tx.Commit()
-			}
-		},
-		"deferred Rollback": func(tx *gorm.DB) {
+		"deferred Rollback": func(tx *gorm.DB) error {
 			defer tx.Rollback()
-			if create(tx) == nil {
-				tx.Commit()
-			}
+			_ = create(tx)
+			return nil
 		},
+		"a returned error": create,
 	} {
 		for _, prepares := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, ",PrepareStmt=", prepares), func(t *testing.T) {
 				config := &gorm.Config{PrepareStmt: prepares}
 				err := handleWith(t, config, func(_ context.Context, _, session *gorm.DB) error {
-					use(session.Begin())
-					return nil
+					return use(session.Begin())
 				})
-				expectRefusal(t, err, "Transaction()")
+				if !errors.Is(err, outbox.ErrRefused) && !errors.Is(err, gorm.ErrInvalidTransaction) {
+					t.Errorf("got %v, want a refusal", err)
+				}
 			})
 		}
 	}
@@ -184,13 +180,26 @@ func expectTotals(t *testing.T, session *gorm.DB, want string) {
 	}
 }
 
-func TestAHandlerWritesThroughConnectionAndInBatches(t *testing.T) {
+// checkedInvoice refuses the total 0 in a hook.
+type checkedInvoice Invoice
+
+func (checkedInvoice) TableName() string { return "invoices" }
+
+func (i *checkedInvoice) BeforeCreate(*gorm.DB) error {
+	if i.Total == "0" {
+		return errPlanned
+	}
+	return nil
+}
+
+func TestCreateInBatchesWritesAllOrNothing(t *testing.T) {
 	fixture.Check(t, handleInTest(t, func(ctx context.Context, _, session *gorm.DB) error {
 		limited, cancel := context.WithTimeout(ctx, time.Hour)
 		defer cancel()
-		fixture.Check(t, session.Connection(create))
-		fixture.Check(t, session.WithContext(limited).CreateInBatches([]Invoice{{Total: "2"}, {Total: "3"}}, 1).Error)
-		expectTotals(t, session, "123")
+		for _, last := range []string{"0", "2"} {
+			_ = session.WithContext(limited).CreateInBatches([]checkedInvoice{{Total: "1"}, {Total: last}}, 1)
+		}
+		expectTotals(t, session, "12")
 		return nil
 	}))
 }
@@ -207,22 +216,42 @@ func TestAHandlerCannotEnqueueInATransactionOfTheRoot(t *testing.T) {
 	}
 }
 
-func TestANestedTransactionThatTimesOutFailsTheAttempt(t *testing.T) {
-	err := handleInTest(t, func(ctx context.Context, _, session *gorm.DB) error {
-		limited, cancel := context.WithTimeout(ctx, time.Second)
-		defer cancel()
-		_ = session.WithContext(limited).Transaction(func(tx *gorm.DB) error {
-			err := write(tx, "1")
-			<-limited.Done()
-			return errors.Join(err, limited.Err())
+func TestASavepointIsRolledBackWhateverBecomesOfItsContext(t *testing.T) {
+	fail := func(tx *gorm.DB) error { return errors.Join(write(tx, "0"), errPlanned) }
+	for name, undone := range map[string]func(live, limited *gorm.DB, cancel func()){
+		"it ends inside": func(_, limited *gorm.DB, cancel func()) {
+			_ = limited.Transaction(func(tx *gorm.DB) error {
+				defer cancel()
+				return fail(tx)
+			})
+		},
+		"it has ended before": func(live, limited *gorm.DB, cancel func()) {
+			cancel()
+			_ = limited.Transaction(func(*gorm.DB) error { return fail(live) })
+		},
+		"only the rollback has it": func(live, limited *gorm.DB, cancel func()) {
+			live.SavePoint("own")
+			_ = fail(live)
+			cancel()
+			limited.RollbackTo("own")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			fixture.Check(t, handleInTest(t, func(ctx context.Context, _, session *gorm.DB) error {
+				limited, cancel := context.WithCancel(ctx)
+				defer cancel()
+				fixture.Check(t, session.WithContext(limited).Transaction(create))
+				undone(session, session.WithContext(limited), cancel)
+				expectTotals(t, session, "1")
+				return nil
+			}))
 		})
-		return write(session, "1")
-	})
-	expectRefusal(t, err, "handler's context")
+	}
 }
 
-func TestANestedTransactionThatIsCancelledFailsTheAttempt(t *testing.T) {
+func TestWithoutForGORMALostRollbackFailsTheAttempt(t *testing.T) {
 	err := handleInTest(t, func(ctx context.Context, _, session *gorm.DB) error {
+		session.Statement.ConnPool = outboxsql.TxOf(session.Statement.ConnPool)
 		limited, cancel := context.WithCancel(ctx)
 		defer cancel()
 		_ = session.WithContext(limited).Transaction(func(tx *gorm.DB) error {
@@ -231,21 +260,7 @@ func TestANestedTransactionThatIsCancelledFailsTheAttempt(t *testing.T) {
 		})
 		return nil
 	})
-	expectRefusal(t, err, "handler's context")
-}
-
-func TestANestedTransactionWithTheHandlersContextMayLimitItsCalls(t *testing.T) {
-	fixture.Check(t, handleInTest(t, func(ctx context.Context, _, session *gorm.DB) error {
-		for total, outcome := range []error{nil, errPlanned, nil} {
-			_ = session.WithContext(ctx).Transaction(func(tx *gorm.DB) error {
-				limited, cancel := context.WithTimeout(ctx, time.Hour)
-				defer cancel()
-				return errors.Join(write(tx.WithContext(limited), fmt.Sprint(total)), outcome)
-			})
-		}
-		expectTotals(t, session, "02")
-		return nil
-	}))
+	expectRefusal(t, err, "ForGORM")
 }
 
 // hookedOrder enqueues its event in a hook.

@@ -15,8 +15,8 @@ var (
 	errSharedSavepoint = fmt.Errorf("%w: the rollback of a savepoint covers a statement of another goroutine: "+
 		"use the transaction in one goroutine while a savepoint is open", core.ErrRefused)
 	errLostRollback = fmt.Errorf("%w: the context of an open savepoint has ended, so its rollback may not have been "+
-		"sent: give the savepoint, or GORM's Transaction(), the handler's context, and limit only the calls inside it",
-		core.ErrRefused)
+		"sent: give the savepoint the handler's context, and limit only the calls inside it. With GORM, use "+
+		"outboxsql.ForGORM()", core.ErrRefused)
 )
 
 // Savepoints follows those of an attempt, to find a rollback that has erased too much, or was never sent.
