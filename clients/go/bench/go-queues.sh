@@ -135,7 +135,7 @@ report_go_queues() {
 		Ours runs $CONCURRENCY handlers at once. Each rate begins with a filled queue.
 
 		River $river has a cooldown of 1 ms, polls every 100 ms, and uses \`plan_cache_mode = force_generic_plan\`.
-		Its rates are the best of these numbers of workers: ${RIVER_HANDLERS[*]}.
+		Its rates are the best with ${RIVER_HANDLERS[0]}, ${RIVER_HANDLERS[1]} or ${RIVER_HANDLERS[2]} workers.
 		**River's jobs cross no broker, while our latency includes NATS.** River keeps no order.
 		**Only with \`JobCompleteTx\` does it commit a job together with its effect.** Its default completion can repeat an effect.
 
