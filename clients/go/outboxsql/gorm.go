@@ -40,7 +40,7 @@ type gormTx struct {
 	guard *guardedConn
 }
 
-// ExecContext sends a savepoint's statements in any case, because GORM ignores their errors.
+// ExecContext sends a savepoint's statements even if their context has ended, because GORM ignores their errors.
 func (g *gormTx) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
 	if strings.HasPrefix(query, "SAVEPOINT ") || strings.HasPrefix(query, "ROLLBACK TO ") {
 		ctx = context.WithoutCancel(ctx)

@@ -62,16 +62,16 @@ func placeOrder(ctx context.Context, db *bun.DB, order Placed) (eventID string, 
 }
 
 // newJoiner returns a function that gives a handler's transaction the type bun.Tx, which is a bun.IDB.
-// Only bun can make such a value, so the function copies one that has ended.
-func newJoiner(ctx context.Context, db *bun.DB) (func(*sql.Tx) bun.Tx, error) {
+// Only bun can make such a value, so the function copies one that has ended. Its savepoint has the handler's context.
+func newJoiner(ctx context.Context, db *bun.DB) (func(context.Context, *sql.Tx) (bun.Tx, error), error) {
 	ended, err := db.BeginTx(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
-	return func(tx *sql.Tx) bun.Tx {
+	return func(ctx context.Context, tx *sql.Tx) (bun.Tx, error) {
 		joined := ended
 		joined.Tx = tx
-		return joined
+		return joined.BeginTx(ctx, nil)
 	}, ended.Rollback()
 }
 
@@ -82,12 +82,15 @@ func makeInvoices(ctx context.Context, db *bun.DB) error {
 	}
 	queue := outbox.NewQueue("invoicing", outboxsql.New(db.DB), outbox.Options{})
 	outbox.OnKind(queue, orderPlaced, func(ctx context.Context, tx *sql.Tx, e outbox.Event[Placed]) error {
-		// A query on db would commit by itself.
-		invoice := Invoice{OrderID: e.Payload.ID, Total: e.Payload.Total.String()}
-		if _, err := join(tx).NewInsert().Model(&invoice).Exec(ctx); err != nil {
+		joined, err := join(ctx, tx) // A query on db would commit by itself.
+		if err != nil {
 			return err
 		}
-		_, err := outboxsql.Enqueue(ctx, tx, invoiceIssued.New(e.AggregateID, Issued{Total: e.Payload.Total}))
+		invoice := Invoice{OrderID: e.Payload.ID, Total: e.Payload.Total.String()}
+		if _, err := joined.NewInsert().Model(&invoice).Exec(ctx); err != nil {
+			return err
+		}
+		_, err = outboxsql.Enqueue(ctx, tx, invoiceIssued.New(e.AggregateID, Issued{Total: e.Payload.Total}))
 		return err
 	})
 	return queue.Run(ctx)

@@ -64,10 +64,14 @@ func TestANestedRunInTxFailsTheAttemptOnlyIfItsRollbackIsLost(t *testing.T) {
 
 	queue := outbox.NewQueue(fixture.Queue, outboxsql.New(db.DB), outbox.Options{})
 	outbox.OnKind(queue, orderPlaced, func(ctx context.Context, tx *sql.Tx, e outbox.Event[Placed]) error {
+		outer, err := join(ctx, tx)
+		if err != nil {
+			return err
+		}
 		limited, cancel := context.WithCancel(ctx)
 		defer cancel()
 		for total, outcome := range []error{nil, errors.New("a planned failure")} {
-			_ = join(tx).RunInTx(limited, nil, func(ctx context.Context, inner bun.Tx) error {
+			_ = outer.RunInTx(limited, nil, func(ctx context.Context, inner bun.Tx) error {
 				_, err := inner.NewInsert().Model(&Invoice{OrderID: e.Attempt, Total: strconv.Itoa(total)}).Exec(ctx)
 				if outcome != nil && e.Attempt == 1 {
 					cancel()
@@ -80,4 +84,30 @@ func TestANestedRunInTxFailsTheAttemptOnlyIfItsRollbackIsLost(t *testing.T) {
 	shop.Handle(1, queue.Run)
 
 	shop.Expect("SELECT string_agg(order_id || ':' || total, ' ') FROM invoices", "2:0")
+}
+
+// bun gives the function of RunInTx the context of the outer bun.Tx, and not the one of the call.
+func TestANestedRunInTxHasTheHandlersContext(t *testing.T) {
+	shop := fixture.New(t)
+	db := open(t, shop)
+	join, err := newJoiner(t.Context(), db)
+	fixture.Check(t, err)
+	type tenant struct{}
+
+	queue := outbox.NewQueue(fixture.Queue, outboxsql.New(db.DB), outbox.Options{})
+	outbox.OnKind(queue, orderPlaced, func(ctx context.Context, tx *sql.Tx, _ outbox.Event[Placed]) error {
+		ctx = context.WithValue(ctx, tenant{}, "7")
+		outer, err := join(ctx, tx)
+		if err != nil {
+			return err
+		}
+		return outer.RunInTx(ctx, nil, func(ctx context.Context, inner bun.Tx) error {
+			total, _ := ctx.Value(tenant{}).(string)
+			_, err := inner.NewInsert().Model(&Invoice{OrderID: 1, Total: "0" + total}).Exec(ctx)
+			return err
+		})
+	})
+	shop.Handle(1, queue.Run)
+
+	shop.Expect("SELECT total FROM invoices", "7")
 }

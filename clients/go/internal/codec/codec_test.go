@@ -115,6 +115,11 @@ func TestANullNamesAFieldLikeAnyValue(t *testing.T) {
 	decodes(t, `{"id": 7, "note": null}`, edited{})
 }
 
+// laxTime panics if its zero value is encoded.
+type laxTime struct{ *time.Time }
+
+func (*laxTime) UnmarshalJSON([]byte) error { return nil }
+
 func TestDecodeRefusesANullThatItsFieldCannotHold(t *testing.T) {
 	type Shadowed struct {
 		Note  string
@@ -139,6 +144,7 @@ func TestDecodeRefusesANullThatItsFieldCannotHold(t *testing.T) {
 		At     time.Time
 		Day    struct{ time.Time }
 		Big    big.Int
+		Lax    laxTime
 		Host   netip.Addr
 		Line   placed
 		Lines  []*placed
@@ -154,6 +160,7 @@ func TestDecodeRefusesANullThatItsFieldCannotHold(t *testing.T) {
 		"Total":           `{"Total": null}`,
 		"At":              `{"At": null}`,
 		"Day":             `{"Day": null}`,
+		"Lax":             `{"Lax": null}`,
 		"Big":             `{"Big": null}`,
 		"Width":           `{"Width": null}`,
 		"Host":            `{"Host": null}`,

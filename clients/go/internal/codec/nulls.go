@@ -62,6 +62,7 @@ func holdsNull(t reflect.Type) bool {
 	if !ok {
 		return t.Kind() == reflect.Struct && t.NumField() == 0
 	}
+	defer func() { _ = recover() }() // A type that panics for its zero value holds no null.
 	if decoder.UnmarshalJSON([]byte("null")) == nil && !probe.Elem().IsZero() {
 		return true
 	}
