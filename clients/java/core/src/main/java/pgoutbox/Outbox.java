@@ -73,7 +73,7 @@ public final class Outbox {
      * Begins to describe the worker of a queue. In the database, {@code outbox.subscribe_queue()} creates the queue.
      *
      * @param pool gives a connection to each running handler. The worker keeps one more, and the workers of a pool
-     *     share one for listening.
+     *     share one for listening. They open those beside a pool of Hikari, and borrow them from any other.
      */
     public QueueWorker.Builder worker(String queue, DataSource pool) {
         return new QueueWorker.Builder(queue, pool, codec, observer);

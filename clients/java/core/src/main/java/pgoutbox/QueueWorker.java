@@ -1,6 +1,5 @@
 package pgoutbox;
 
-import java.sql.Connection;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
@@ -52,7 +51,7 @@ public final class QueueWorker implements AutoCloseable {
      * Starts the worker's threads, unless they run, and returns at once. They keep the JVM alive until {@link #stop}.
      * The worker outlasts all troubles, such as a database that is down, and logs them.
      *
-     * @throws IllegalStateException if this process runs the queue with other handlers, or if the pool is too small
+     * @throws IllegalStateException if this process runs the queue with other handlers
      */
     public synchronized void start() {
         Worker last = running;
@@ -95,7 +94,6 @@ public final class QueueWorker implements AutoCloseable {
     public static final class Builder {
         private final String queue;
         private final DataSource pool;
-        private final JsonCodec codec;
         private final Observer observer;
         private final Handlers handlers;
         private final List<Hook> hooks = new ArrayList<>();
@@ -113,7 +111,6 @@ public final class QueueWorker implements AutoCloseable {
         Builder(String queue, DataSource pool, JsonCodec codec, Observer observer) {
             this.queue = Texts.name("queue", queue);
             this.pool = Objects.requireNonNull(pool, "pool");
-            this.codec = codec;
             this.observer = observer;
             this.handlers = new Handlers(codec);
             this.listenWith = pool;
@@ -127,10 +124,7 @@ public final class QueueWorker implements AutoCloseable {
         /** Registers the handler of a route. */
         public <T> Builder on(Route<T> route, Handler<T> handler) {
             Objects.requireNonNull(handler, "handler");
-            handlers.add(
-                    route,
-                    false,
-                    (Connection connection, List<Event<T>> events) -> handler.handle(connection, events.get(0)));
+            handlers.add(route, false, (connection, events) -> handler.handle(connection, events.get(0)));
             return this;
         }
 
@@ -238,7 +232,7 @@ public final class QueueWorker implements AutoCloseable {
                     threads,
                     transactions,
                     observer,
-                    new Dispatcher(queue, codec, handlers, hooks, ignoreUnknown)));
+                    new Dispatcher(queue, handlers, hooks, ignoreUnknown)));
         }
 
         private static int between(String option, int value, int most) {

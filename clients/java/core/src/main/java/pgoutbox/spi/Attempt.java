@@ -10,8 +10,8 @@ import pgoutbox.internal.driver.Scope;
 /** One transaction for one message or batch, as {@link Transactions} sees it. The library implements it. */
 public interface Attempt {
     /**
-     * Returns the attempt whose code runs on this thread, or has started this thread and has not ended yet.
-     * It is empty in {@link pgoutbox.Outbox#outside}, and after the commit.
+     * Returns the attempt that runs on this thread. It is empty in {@link pgoutbox.Outbox#outside}, and after the
+     * commit. Other threads don't inherit it, because a thread that a handler starts may serve a shared executor.
      */
     static Optional<Attempt> current() {
         return Optional.ofNullable(Scope.current());

@@ -12,8 +12,8 @@ public interface JsonCodec {
     String write(Object payload) throws Exception;
 
     /**
-     * Returns a new payload of this type. It throws if it would round a number, or if the JSON names none of the
-     * type's properties. A null fails the attempt.
+     * Returns a new payload of this type. It throws if it would round a number. The library itself refuses a null,
+     * and an object that the JSON has not filled.
      */
     @Nullable
     Object read(String json, Type type) throws Exception;

@@ -47,7 +47,7 @@ public final class OutboxTesting {
         Producer.requireTransaction(connection);
         Dispatcher dispatcher = TestAccess.dispatcherOf(worker);
         List<Received> messages = events.stream()
-                .map(event -> Producer.asReceived(dispatcher.codec(), event))
+                .map(event -> Producer.asReceived(dispatcher.payloads(), event))
                 .toList();
         Savepoint savepoint = connection.setSavepoint();
         try {
