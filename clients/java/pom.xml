@@ -15,6 +15,7 @@
 
   <modules>
     <module>core</module>
+    <module>tests</module>
   </modules>
 
   <properties>
@@ -117,7 +118,7 @@
   </build>
 
   <profiles>
-    <!-- Links each module's dependencies into its target/lib, so that the TAP files need no Maven. -->
+    <!-- Copies each module's dependencies into its target/lib, so that the TAP files need no Maven. -->
     <profile>
       <id>tap</id>
       <build>
