@@ -51,6 +51,9 @@ jobs:
         uses: actions/setup-dotnet@v5
         with:
           dotnet-version: 10.0.x
+      - name: Install a JDK and Maven
+        if: matrix.part == 'rest' || matrix.part == 'release'
+        run: apt-get install -y --no-install-recommends maven openjdk-17-jdk-headless
       # Naming the shell turns pipefail on.
       - run: ${{ matrix.command }} | tee "$RUNNER_TEMP/tests.log"
         shell: bash

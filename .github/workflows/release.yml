@@ -26,6 +26,10 @@ jobs:
       - uses: actions/setup-dotnet@v5
         with:
           dotnet-version: 10.0.x
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 17
       - uses: actions/setup-node@v5
         with:
           node-version: 24
@@ -35,7 +39,7 @@ jobs:
       - run: pip install hatchling
       - run: make dist
       - name: Check that no library was left out
-        run: ls dist/*.nupkg dist/*.tgz dist/*.whl dist/pg-outbox-go-*
+        run: ls dist/*.nupkg dist/*.tgz dist/*.whl dist/pg-outbox-go-* dist/pg-outbox-java-*
       - uses: actions/upload-artifact@v4
         with:
           name: dist

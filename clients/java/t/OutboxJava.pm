@@ -14,14 +14,23 @@ use warnings;
 use Exporter 'import';
 use IPC::Run;
 use OutboxNode qw(checkout);
+use PostgreSQL::Test::Utils qw(slurp_file);
 use Test::More;
 
-our @EXPORT = qw(needs_java java_library java_command run_java check_junit jdbc_url);
+our @EXPORT = qw(needs_java java_library published_modules java_command run_java check_junit jdbc_url);
 
 # These make a JVM start quickly, and keep dozens of them small.
 my @CHEAP = qw(-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xshare:auto -XX:-UsePerfData -Xms32m -Xmx512m);
 
 sub java_library { return checkout() . '/clients/java' }
+
+# Returns the folders of the modules that users get.
+sub published_modules
+{
+	my @poms = grep { slurp_file($_) =~ /<unpublished>false/ } glob("'@{[ java_library() ]}/*/pom.xml'");
+
+	return map { m{([^/]+)/pom\.xml$} } @poms;
+}
 
 # Skips the file unless scripts/test has built the modules.
 sub needs_java

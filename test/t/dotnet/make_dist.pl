@@ -12,6 +12,7 @@ use IPC::Run;
 use OutboxBridge;
 use OutboxDist;
 use OutboxDocs;
+use OutboxJava;
 use OutboxNode;
 use OutboxPython;
 use OutboxSource;
@@ -20,6 +21,7 @@ use PostgreSQL::Test::Utils;
 use Test::More;
 
 plan skip_all => 'no .NET 10 SDK' if qx(dotnet --list-sdks 2>/dev/null) !~ /^10\./m;
+needs_java();
 needs_npm();
 needs_python();
 delete $ENV{PYTHONPATH};
@@ -30,6 +32,7 @@ my $work = PostgreSQL::Test::Utils::tempdir('dist');
 my $dist = "$work/outbox/dist";
 
 local $ENV{HOME} = local $ENV{DOTNET_CLI_HOME} = $work;
+local $ENV{MAVEN_OPTS} = "-Dmaven.repo.local=$ENV{OUTBOX_MAVEN_REPOSITORY} -XX:TieredStopAtLevel=1";
 local $ENV{PYTHON} = "$bin/python";
 local $ENV{TMPDIR} = PostgreSQL::Test::Utils::tempdir_short();
 local @ENV{qw(npm_config_cache npm_config_update_notifier npm_config_audit)} = (npm_cache(), 'false', 'false');

@@ -1,0 +1,5 @@
+module shop {
+    requires java.naming;
+    requires org.postgresql.jdbc;
+    requires pgoutbox;
+}
