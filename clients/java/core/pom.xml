@@ -55,5 +55,12 @@
       <version>${opentelemetry.version}</version>
       <optional>true</optional>
     </dependency>
+    <!-- Without it, javac warns of pgjdbc's annotations. -->
+    <dependency>
+      <groupId>org.checkerframework</groupId>
+      <artifactId>checker-qual</artifactId>
+      <version>3.55.1</version>
+      <scope>provided</scope>
+    </dependency>
   </dependencies>
 </project>

@@ -58,6 +58,13 @@
       <version>2.34.0-alpha</version>
       <scope>test</scope>
     </dependency>
+    <!-- Without it, javac warns of jOOQ's annotations. -->
+    <dependency>
+      <groupId>jakarta.xml.bind</groupId>
+      <artifactId>jakarta.xml.bind-api</artifactId>
+      <version>4.0.2</version>
+      <scope>test</scope>
+    </dependency>
     <dependency>
       <groupId>org.assertj</groupId>
       <artifactId>assertj-core</artifactId>

@@ -33,6 +33,7 @@ public final class OpenTelemetryObserver implements Observer {
 
     private static final TextMapGetter<Message> HEADERS = new TextMapGetter<>() {
         @Override
+        @SuppressWarnings("deprecation") // Older releases of the API need it.
         public Iterable<String> keys(Message message) {
             return message.headers().keySet();
         }

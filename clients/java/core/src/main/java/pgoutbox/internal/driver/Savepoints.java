@@ -6,7 +6,7 @@ import java.util.Map;
 
 /** Knows whether the rollback of a savepoint would erase what another thread takes for written. */
 final class Savepoints {
-    private final Map<Object, Long> setAt = new IdentityHashMap<>();
+    private final IdentityHashMap<Object, Long> setAt = new IdentityHashMap<>();
     private final Map<Thread, Long> usedAt = new HashMap<>();
     private long clock;
 
