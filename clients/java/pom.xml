@@ -16,6 +16,11 @@
   <modules>
     <module>core</module>
     <module>tests</module>
+    <module>spring-boot-starter</module>
+    <module>spring-tests/common</module>
+    <module>spring-tests/boot3</module>
+    <module>spring-tests/boot4</module>
+    <module>examples</module>
   </modules>
 
   <properties>
@@ -29,11 +34,17 @@
     <maven.install.skip>${unpublished}</maven.install.skip>
     <maven.source.skip>${unpublished}</maven.source.skip>
 
+    <boot3.version>3.5.16</boot3.version>
+    <boot4.version>4.2.0</boot4.version>
     <hikari.version>7.1.0</hikari.version>
     <jackson2.version>2.21.9</jackson2.version>
     <jackson3.version>3.1.8</jackson3.version>
+    <jooq.version>3.19.40</jooq.version>
     <jspecify.version>1.0.0</jspecify.version>
     <junit.version>6.1.3</junit.version>
+    <kotlin.version>2.4.21</kotlin.version>
+    <modulith1.version>1.4.13</modulith1.version>
+    <modulith2.version>2.1.1</modulith2.version>
     <opentelemetry.version>1.68.0</opentelemetry.version>
     <postgresql.version>42.7.15</postgresql.version>
     <slf4j.version>2.0.20</slf4j.version>

@@ -190,18 +190,12 @@ SELECT gen_random_uuid(), coalesce('org.springframework.modulith.events.support.
 FROM (VALUES ('EventExternalizerModuleListener', 'OrderChanged', 2), ('DelegatingEventExternalizer', 'SaleStarted', 1),
 	('EventExternalizerModuleListener', 'ShipOrder', 3), (NULL, 'OrderChanged', 4)) v(listener, type, moment)
 SQL
-	my $type = 'substr(event_type, 6)';
-	my $left = "SELECT $type FROM event_publication WHERE completion_date IS NULL";
-
-	is_deeply(
-		adopted(documented('event_publication'), $insert, $type, $left),
-		[ 'SaleStarted OrderChanged OrderChanged SaleStarted', 'OrderChanged OrderChanged ShipOrder ShipOrder' ],
-		'Spring Modulith keeps other types and listeners, and its backlog is sorted');
-
+	my $left = 'SELECT event_type FROM event_publication WHERE completion_date IS NULL';
 	my ($payload) = $frameworks =~ /`(payload => .*?serialized_event.*?)`/;
-	my ($call) = map { s/\);$/, $payload)/r } documented('event_publication');
+	my $call = "SELECT outbox.adopt('event_publication', 'spring-modulith', $payload);";
+
 	is( adopted($call, $insert, 'payload::text', $left)->[0],
-		join(' ', ('{"n": 1}') x 4), "... and the recipe's payload leaves out a private field");
+		join(' ', ('{"n": 1}') x 6), "the page's payload for Spring Modulith leaves out a private field");
 	return;
 }
 

@@ -1,0 +1,48 @@
+package pgoutbox.spring.internal;
+
+import jakarta.persistence.EntityManager;
+import java.util.List;
+import java.util.stream.Stream;
+import javax.sql.DataSource;
+import org.jspecify.annotations.Nullable;
+import org.springframework.orm.jpa.EntityManagerHolder;
+import org.springframework.orm.jpa.JpaTransactionManager;
+import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.util.ClassUtils;
+
+/** What needs JPA on the class path. Check {@link #IS_PRESENT} before each call. */
+final class Jpa {
+    static final boolean IS_PRESENT = Stream.of(
+                    "org.springframework.orm.jpa.JpaTransactionManager", "jakarta.persistence.EntityManager")
+            .allMatch(name -> ClassUtils.isPresent(name, Jpa.class.getClassLoader()));
+
+    private Jpa() {}
+
+    static @Nullable DataSource dataSourceOf(PlatformTransactionManager manager) {
+        return manager instanceof JpaTransactionManager jpa ? jpa.getDataSource() : null;
+    }
+
+    /** Returns the entity managers that are bound to this thread. */
+    static List<EntityManager> entityManagers() {
+        return TransactionSynchronizationManager.getResourceMap().values().stream()
+                .filter(EntityManagerHolder.class::isInstance)
+                .map(holder -> ((EntityManagerHolder) holder).getEntityManager())
+                .toList();
+    }
+
+    static void detachEntities() {
+        entityManagers().forEach(EntityManager::clear);
+    }
+
+    /**
+     * Returns whether Hibernate has called the application, in which case a flush would corrupt its session.
+     * Only the stack tells: the session has no flag for a callback of {@code persist()} or of a load.
+     */
+    static boolean isInCallback() {
+        return StackWalker.getInstance()
+                .walk(frames -> frames.map(StackWalker.StackFrame::getClassName)
+                        .anyMatch(name ->
+                                name.startsWith("org.hibernate.event.") || name.startsWith("org.hibernate.action.")));
+    }
+}

@@ -1,0 +1,6 @@
+package pgoutbox.springtests;
+
+import org.springframework.boot.test.autoconfigure.jooq.JooqTest;
+
+@JooqTest
+class JooqSliceTest extends JdbcSlice {}

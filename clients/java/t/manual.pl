@@ -1,0 +1,106 @@
+# The program of docs/java.md leads to a handled event, as printed, outside the checkout. The page's other blocks
+# compile beside it, and its test passes without NATS. The jars are those of the example, whose POM has the same
+# dependencies as the page's.
+
+use strict;
+use warnings;
+
+use Carp;
+use File::Path qw(make_path);
+use IPC::Run;
+use OutboxDocs;
+use OutboxJava;
+use OutboxSql;
+use OutboxTest;
+use PostgreSQL::Test::Utils;
+use Test::More;
+
+needs_java();
+
+my $nats = OutboxNats->start;
+my $node = new_cluster('main', nats => $nats, extra => "listen_addresses = '127.0.0.1'");
+my $project = PostgreSQL::Test::Utils::tempdir('manual');
+my @blocks = blocks('docs/java.md');
+my ($program, @fragments) = map { $_->{text} } grep { $_->{language} eq 'java' } @blocks;
+my $class_path = "$project/classes:" . java_library() . '/examples/target/lib/*';
+my @java = (qw(java -XX:TieredStopAtLevel=1 -cp), $class_path);
+
+my $imports = join('', map { "import $_;\n" } 'static org.assertj.core.api.Assertions.assertThat', qw(
+  java.time.* java.util.* org.junit.jupiter.api.Test pgoutbox.* pgoutbox.spring.* pgoutbox.spring.test.*
+  org.springframework.beans.factory.annotation.Autowired org.springframework.context.annotation.*
+  org.springframework.boot.data.jpa.test.autoconfigure.DataJpaTest org.springframework.jdbc.core.simple.JdbcClient));
+
+sub printed
+{
+	my ($pattern) = @_;
+	my ($text) = grep { $_ =~ $pattern } map { $_->{text} } @blocks or croak "the page has no block with $pattern";
+
+	return $text =~ s/127\.0\.0\.1:5432/'127.0.0.1:' . $node->port/er;
+}
+
+sub check_pom
+{
+	my $pom = printed(qr/<project>/);
+	my $example = slurp_file(java_library() . '/examples/pom.xml');
+	my $parent = slurp_file(java_library() . '/pom.xml');
+	my $artifacts = sub { return [ grep { /starter/ && !/parent/ } $_[0] =~ /<artifactId>(.*?)</g ] };
+
+	is_deeply($artifacts->($pom), $artifacts->($example), "the page's POM has the example's starters");
+	is_deeply([ $pom =~ /<version>(.*?)</g ], [ map { $parent =~ /<\Q$_\E>(.*?)</ } qw(boot4.version revision) ],
+		'... in the versions that are tested');
+	return;
+}
+
+sub compile
+{
+	my ($test) = grep { /^class ShopTest/m } @fragments;
+	my @members = map { /\A@/ ? $_ : "void statements() {\n$_}\n" } grep { $_ ne $test } @fragments;
+
+	append_to_file("$project/Shop.java", $program);
+	append_to_file("$project/ShopTest.java", "package shop;\n$imports$test");
+	append_to_file("$project/Blocks.java",
+		"package shop;\n${imports}class Blocks {\nOutboxTemplate outbox;\nInvoices invoices;\n@members}\n");
+	my ($ok, $output) =
+	  run_java(qw(javac -parameters -proc:none -cp), $class_path, '-d', "$project/classes", glob("$project/*.java"));
+	ok($ok, 'the program and the other ' . @fragments . ' blocks compile') or diag($output);
+	return;
+}
+
+sub check_program
+{
+	my $output = '';
+	my $running = IPC::Run::start([ @java, 'shop.Shop' ], '<', \'', '>', \$output, '2>&1');
+
+	ok(wait_for_query($node, 'app', 'SELECT count(*) > 0 FROM invoice'), 'the program handles its event');
+	$running->signal('TERM');
+	$running->finish;
+	like($output, qr/^billing order 42$/m, '... and prints what the page says');
+	return;
+}
+
+sub check_test
+{
+	$nats->stop;
+	sql(printed(qr/grant_reader/));
+	my ($ok, $output) = run_java(@java, qw(org.junit.platform.console.ConsoleLauncher execute -c shop.ShopTest));
+	ok($ok && $output =~ /\b1 tests successful/, "the page's test passes without NATS") or diag($output);
+	return;
+}
+
+check_pom();
+$node->safe_psql('postgres', printed(qr/CREATE ROLE/));
+use_node($node, 'app');
+sql(printed(qr/subscribe_queue/));
+make_path("$project/classes");
+append_to_file("$project/classes/application.properties", printed(qr/spring\.datasource\.url/));
+
+compile();
+check_program();
+check_test();
+is(sql('SELECT order_id, cents FROM invoice'), '42|9950', "only the program's invoice remains");
+
+my $tested = slurp_file(java_library() . '/spring-tests/common/src/main/resources/application.properties');
+like($tested, qr/\Q${\ printed(qr{probes\.enabled}) }\E/, "the starter's tests have the page's probes");
+
+check_no_crash($node);
+done_testing();
