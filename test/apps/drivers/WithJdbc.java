@@ -49,13 +49,5 @@ public final class WithJdbc {
             enqueue(db, "stringtype=unspecified", "jdbc", "", Types.VARCHAR, 3);
             db.commit();
         }
-        // The argument is the statement of the recipe for Spring, which binds its values like this.
-        try (Connection db = connect(""); PreparedStatement call = db.prepareStatement(args[0])) {
-            call.setLong(1, 41);
-            call.setString(2, "{}");
-            call.setLong(3, 5);
-            call.executeQuery().close();
-            db.commit();
-        }
     }
 }

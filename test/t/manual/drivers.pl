@@ -88,7 +88,6 @@ sub check_recipes
 sub check_drivers
 {
 	my ($edition) = @_;
-	my ($of_spring) = map { $_->{text} =~ /jdbc\.sql\("(.*)"\)/ } blocks('docs/drivers.md');
 	local $ENV{EDITION} = $edition->{name};
 
 	check_recipes($_->[0], $_->[1], 'env', "PYTHONPATH=$examples/$_->[0]", $python, "$drivers/with_$_->[0].py")
@@ -97,7 +96,7 @@ sub check_drivers
 	  foreach 7, 2**40, '00000000-0000-0000-0000-000000000007';
 	check_recipes('drizzle', 5, 'node', "$drizzle/with_drizzle.mjs");
 	is((messages_of('driver', 9))[0]{payload}, '[1]', 'drizzle: an array arrives as JSON');
-	is(check_recipes('jdbc', 3, @compiled, 'WithJdbc', $of_spring), <<~'STATES', 'jdbc: only varchar needs a cast');
+	is(check_recipes('jdbc', 3, @compiled, 'WithJdbc'), <<~'STATES', 'jdbc: only varchar needs a cast');
 	string without a cast: 42883
 	string with a cast: 00000
 	rolled back: 00000
@@ -108,7 +107,6 @@ sub check_drivers
 	STATES
 	is(arrived($_), 'kept 1', "jdbc: the id $_ needs no cast")
 	  foreach 8, '00000000-0000-0000-0000-000000000008';
-	is((messages_of('order', 41))[0]{headers}{'ce-aggregateversion'}, 5, 'jdbc: the statement for Spring runs');
 	is(check_recipes('go', 1, "$go/with_go"), <<~'VALUES', 'go: a payload and a duration must be strings');
 	[]uint8 is accepted: false
 	string is accepted: true

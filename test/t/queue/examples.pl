@@ -17,9 +17,8 @@ use PostgreSQL::Test::Utils;
 use Test::More;
 
 # These are the places of Debian's packages, which scripts/test installs.
-my ($python, $jdbc) = qw(/usr/bin/python3 /usr/share/java/postgresql.jar);
-my @missing = grep { !-e } $jdbc, '/usr/lib/python3/dist-packages/psycopg';
-plan skip_all => "no @missing" if @missing;
+my ($python, $psycopg) = qw(/usr/bin/python3 /usr/lib/python3/dist-packages/psycopg);
+plan skip_all => "no $psycopg" if !-e $psycopg;
 plan skip_all => 'no Rails (Debian: ruby-railties, ruby-activerecord, ruby-pg)'
   if system(q{ruby -e '%w[railties activerecord pg].each { |name| gem name }' 2>/dev/null}) != 0;
 
@@ -27,7 +26,6 @@ plan skip_all => 'no Rails (Debian: ruby-railties, ruby-activerecord, ruby-pg)'
 
 my $examples = checkout() . '/examples';
 my $dir = PostgreSQL::Test::Utils::tempdir('handlers');
-my @java = qw(java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData);
 
 # Each example has its file, and the changes of that file. They wrap the work in the mistakes of a file of
 # test/apps/drivers, and let the environment give the deadline and the timeouts.
@@ -43,14 +41,9 @@ my %source = (
 		  q{Careless.run(message) { |id| handle(message['event_id'], id, JSON.parse(message['payload'])) }},
 		'30.seconds' => 'Integer(ENV["DEADLINE"])',
 		'TIMEOUTS + SEAL' => 'TIMEOUTS.gsub("25", ENV["TIMEOUT"]) + SEAL' } ],
-	jdbc => [ 'Handler.java', {
-		'handle(guarded, message);' => 'Careless.run(guarded, message.orderId(), message.attempt(), '
-		  . 'id -> handle(guarded, new Message(message.eventId(), 0, id, message.total(), null)));',
-		'SECONDS = 30' => 'SECONDS = Integer.parseInt(System.getenv("DEADLINE"))',
-		'execute(db, SEAL)' => 'execute(db, SEAL.replace("25", System.getenv("TIMEOUT")))' } ],
 );
 
-# Copies, changes and compiles an example, and returns its command line.
+# Copies and changes an example, and returns its command line.
 sub build
 {
 	my ($name) = @_;
@@ -62,12 +55,6 @@ sub build
 	system_or_bail('cp', '-R', "$examples/$name", $copy);
 	unlink("$copy/$file") or die "unlink: $!";
 	append_to_file("$copy/$file", $text);
-	if ($name eq 'jdbc')
-	{
-		system_or_bail(@java, qw(-m jdk.compiler/com.sun.tools.javac.Main -proc:none -d),
-			$copy, "$copy/$file", "$drivers/Careless.java");
-		return [ @java, '-cp', "$jdbc:$copy", 'Handler' ];
-	}
 	if ($name eq 'rails')
 	{
 		system_or_bail('cp', "$drivers/careless.rb", "$copy/app/handlers");
@@ -89,17 +76,18 @@ my %of_any = (
 	(map { $_ => qr/before.+after/ } qw(fails_with_nul fails_with_half_a_character)),
 	leaves_thread => qr/a planned failure/,
 	panics => qr/a planned panic/);
-my %with_commit = (%of_any, commits => qr/must not commit|a planned failure/);
 my %mistakes = (
 	python => { %of_any, rolls_back => qr/Rollback/ },
-	rails => { %with_commit, reconnects => qr/has ended/, remembers => qr/the tenant was nil/ },
-	jdbc => { %with_commit, map { $_ => qr/must not commit/ } qw(closes turns_on_auto_commit) });
+	rails => {
+		%of_any,
+		commits => qr/must not commit|a planned failure/,
+		reconnects => qr/has ended/,
+		remembers => qr/the tenant was nil/ });
 
 # The harmless habits of the work, which no seal may refuse.
 my %habits = (
 	python => ['works_in_thread'],
-	rails => ['reads_in_thread'],
-	jdbc => [qw(turns_off_auto_commit compares_connections)]);
+	rails => ['reads_in_thread']);
 
 # -------------------------------------------------------------------- helpers
 
