@@ -129,6 +129,13 @@
   </build>
 
   <profiles>
+    <profile>
+      <id>bench</id>
+      <modules>
+        <module>bench</module>
+      </modules>
+    </profile>
+
     <!-- Copies each module's dependencies into its target/lib, so that the TAP files need no Maven. -->
     <profile>
       <id>tap</id>
