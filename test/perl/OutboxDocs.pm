@@ -35,7 +35,7 @@ sub pages
 
 	return map { s{^\Q$root\E/}{}r } grep { -e } "$root/README.md", sort(glob("$root/docs/{,reference/}*.md")),
 	  sort(glob("$root/examples/{,dotnet/,rails/}*.md $root/packaging/*.md")),
-	  sort(glob("$root/clients/{,*/,*/examples/,*/bench/}*.md $root/src/broker/*.md")),
+	  sort(glob("$root/clients/{,*/,*/examples/,*/bench/,java/spring-boot-starter/}*.md $root/src/broker/*.md")),
 	  sort(glob("$root/bench/*.md $root/bench/*/*.md"));
 }
 
