@@ -32,6 +32,12 @@ public interface Attempt {
      */
     Connection connection();
 
+    /**
+     * Has this work run before each savepoint that this thread sets on the connection, also by the text of a statement.
+     * A framework that puts writes off must send them then, or the savepoint's rollback could erase earlier ones.
+     */
+    void beforeSavepoint(Runnable work);
+
     /** Reads the payloads, and runs the hooks and handlers. If this throws, the attempt cannot commit. */
     void handle() throws Exception;
 

@@ -25,8 +25,8 @@ public final class Guard extends JdbcProxy {
         this.savepoints = savepoints;
     }
 
-    public static Connection around(Connection connection, Seal seal) {
-        return new Guard(connection, null, seal, new Savepoints()).asConnection(Connection.class, Guarded.class);
+    public static Connection around(Connection connection, Seal seal, Savepoints savepoints) {
+        return new Guard(connection, null, seal, savepoints).asConnection(Connection.class, Guarded.class);
     }
 
     /** Returns whether a connection is this guarded one, or a wrapper of it. */
@@ -89,6 +89,9 @@ public final class Guard extends JdbcProxy {
         String objection = sql == null ? null : SqlRules.objectionTo(sql);
         if (objection != null) {
             throw seal.refuse(objection);
+        }
+        if (name.equals("setSavepoint") || (sql != null && SqlRules.setsSavepoint(sql))) {
+            savepoints.prepare();
         }
         if (!CLEANING.contains(name)) {
             seal.enter();

@@ -3,12 +3,24 @@ package pgoutbox.internal.driver;
 import java.util.HashMap;
 import java.util.IdentityHashMap;
 import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
 
-/** Knows whether the rollback of a savepoint would erase what another thread takes for written. */
-final class Savepoints {
+/** Keeps the rollback of a savepoint from erasing what another thread or a framework takes for written. */
+public final class Savepoints {
+    private final Map<Thread, Runnable> preparations = new ConcurrentHashMap<>();
     private final IdentityHashMap<Object, Long> setAt = new IdentityHashMap<>();
     private final Map<Thread, Long> usedAt = new HashMap<>();
     private long clock;
+
+    /** Has {@link #prepare} run this work, on this thread. */
+    public void prepareWith(Runnable work) {
+        preparations.put(Thread.currentThread(), work);
+    }
+
+    /** Comes before each savepoint. */
+    void prepare() {
+        preparations.getOrDefault(Thread.currentThread(), () -> {}).run();
+    }
 
     synchronized void noteSet(Object savepoint) {
         setAt.put(savepoint, ++clock);

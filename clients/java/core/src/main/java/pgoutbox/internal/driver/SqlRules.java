@@ -69,6 +69,11 @@ final class SqlRules {
                                 .allMatch(call -> HARMLESS.contains(call.group(1))));
     }
 
+    static boolean setsSavepoint(String sql) {
+        return sql.toLowerCase(Locale.ROOT).contains("savepoint")
+                && Skeleton.statementsOf(sql).stream().map(Skeleton::verbOf).anyMatch("savepoint"::equals);
+    }
+
     static String outlasts(String what, String remedy) {
         return what + " would outlast the handler's transaction: " + remedy;
     }

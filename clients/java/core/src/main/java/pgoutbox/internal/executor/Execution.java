@@ -7,6 +7,7 @@ import pgoutbox.Message;
 import pgoutbox.RefusedException;
 import pgoutbox.internal.core.Received;
 import pgoutbox.internal.driver.Guard;
+import pgoutbox.internal.driver.Savepoints;
 import pgoutbox.internal.driver.Scope;
 import pgoutbox.internal.driver.Seal;
 import pgoutbox.spi.Attempt;
@@ -17,6 +18,7 @@ public final class Execution implements Attempt {
     private final Dispatcher dispatcher;
     private final List<Received> messages;
     private final Seal seal;
+    private final Savepoints savepoints = new Savepoints();
     private final Connection guarded;
     private final Seal.Commit commit;
     private final AtomicBoolean hasBegun = new AtomicBoolean();
@@ -27,7 +29,7 @@ public final class Execution implements Attempt {
         this.dispatcher = dispatcher;
         this.messages = messages;
         this.seal = seal;
-        this.guarded = Guard.around(connection, seal);
+        this.guarded = Guard.around(connection, seal, savepoints);
         this.commit = commit;
     }
 
@@ -70,6 +72,11 @@ public final class Execution implements Attempt {
             seal.fail(e);
             throw e;
         }
+    }
+
+    @Override
+    public void beforeSavepoint(Runnable work) {
+        savepoints.prepareWith(work);
     }
 
     @Override
