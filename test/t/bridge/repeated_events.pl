@@ -75,11 +75,13 @@ sub replace_sidecar
 sub refuses_parts
 {
 	my ($name, $more) = @_;
-	my $paid_at = on(q{SELECT created_at FROM outbox.events WHERE event_type = 'paid'})
-	  || source_sql($source, 'owner', q{SELECT created_at FROM outbox.events WHERE event_type = 'paid'});
+
+	# Two neighbours in a page can have the same microsecond, so this is the time of the first event.
+	my $query = q{SELECT created_at FROM outbox.events WHERE event_type = 'placed'};
+	my $placed_at = on($query) || source_sql($source, 'owner', $query);
 
 	like(outcome("$more$_"), qr/^55000 /, "$name: a replay with " . s/ =>.*//r . ' is refused')
-	  foreach q{event_type => 'paid'}, q{subject => 'outbox.order.*.paid'}, "to_time => '$paid_at'";
+	  foreach q{event_type => 'paid'}, q{subject => 'outbox.order.*.paid'}, "to_time => '$placed_at'";
 	like(outcome("$more$_"), qr/^00000 /, "$name: $_ is not, because it leaves out no later event")
 	  foreach q{event_type => 'refunded'}, q{event_type => 'shipped'}, q{subject => 'outbox.order.>'};
 

@@ -30,7 +30,7 @@ sub publishes
 	is(sql($node, 'SELECT outbox.not_armed_because()'), '', "$name is armed") or return;
 	my $id = enqueue($node);
 
-	return ok(wait_until(60, sub { times_stored($id) == 1 }), '... and publishes');
+	return ok(wait_until(60, sub { $nats->info('OUTBOX') && times_stored($id) == 1 }), '... and publishes');
 }
 
 # Returns the id of an event that waits there.
