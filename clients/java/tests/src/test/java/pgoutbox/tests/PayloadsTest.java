@@ -46,6 +46,13 @@ class PayloadsTest {
     @SuppressWarnings("ArrayRecordComponent") // Jackson has a call of its own for arrays.
     record Measured(double[] values, float single) {}
 
+    record Untyped(Object value) {}
+
+    /** Jackson does not see a field that is neither public nor has a getter. */
+    static final class Bare {
+        long cents;
+    }
+
     static final class Hidden {
         @SuppressWarnings("unused") // Jackson must not see it.
         private final int cents = 1;
@@ -75,6 +82,7 @@ class PayloadsTest {
                 new Placed(0, null, null, null),
                 new Renamed(0),
                 new Sparse(null),
+                new Untyped(null),
                 new Ping(),
                 "{}",
                 0);
@@ -94,6 +102,7 @@ class PayloadsTest {
     @MethodSource("codecs")
     void otherNamesAndGenericTypesAreRead(Payloads payloads) {
         assertThat(read(payloads, "{\"price\": 5, \"new\": 1}", Renamed.class)).isEqualTo(new Renamed(5));
+        assertThat(read(payloads, "{\"price\": 0}", Renamed.class)).isEqualTo(new Renamed(0));
         assertThat(read(payloads, "{\"new\": 1}", Ping.class)).isEqualTo(new Ping());
         assertThat(read(payloads, "[{\"price\": 5}]", new TypeReference<List<Renamed>>() {}.getType()))
                 .isEqualTo(List.of(new Renamed(5)));
@@ -106,6 +115,8 @@ class PayloadsTest {
                         "null",
                         "{}",
                         "{\"total\": 5}",
+                        "{\"cents\": null, \"rate\": 1}",
+                        "{\"cents\": \"\", \"rate\": 1}",
                         "{\"cents\": 99.5}",
                         "{\"cents\": 1e30}",
                         "[]",
@@ -113,6 +124,9 @@ class PayloadsTest {
                 .allSatisfy(json -> assertThatThrownBy(() -> read(payloads, json, Placed.class))
                         .isInstanceOf(PayloadException.class));
         assertThatThrownBy(() -> read(payloads, "{\"text\": \"a\"}", Sparse.class))
+                .isInstanceOf(PayloadException.class);
+        assertThatThrownBy(() -> read(payloads, "{\"cents\": 5}", Bare.class)).isInstanceOf(PayloadException.class);
+        assertThatThrownBy(() -> read(payloads, "{\"unitPrice\": 5}", Renamed.class))
                 .isInstanceOf(PayloadException.class);
         assertThatThrownBy(() -> payloads.read(Body.ofBytes(new byte[] {'"', -1, '"'}), String.class))
                 .isInstanceOf(PayloadException.class);

@@ -17,6 +17,9 @@ import pgoutbox.spi.JsonCodec;
 
 /** Writes and reads payloads with a codec, and adds the checks that hold for every codec. */
 public final class Payloads {
+    /** No property takes this value and stays at its default. */
+    private static final String ODD_VALUE = "[{\"\": [[]]}]";
+
     private final JsonCodec codec;
 
     /** What the codec makes of an empty object, for each type. No handler gets these. */
@@ -59,7 +62,7 @@ public final class Payloads {
             if (payload == null) {
                 throw new IllegalArgumentException("it is null");
             }
-            if (type != RawJson.class && isBlank(payload, type) && !namesAProperty(json, payload)) {
+            if (type != RawJson.class && isBlank(payload, type) && !namesAProperty(json, payload, type)) {
                 throw new IllegalArgumentException("it has none of that type's properties");
             }
             return payload;
@@ -79,7 +82,10 @@ public final class Payloads {
         }
         List<Field> fields = fieldsOf(payload);
         for (Field field : fields) {
-            if (!field.trySetAccessible() || !Objects.deepEquals(field.get(payload), field.get(blank))) {
+            if (!field.trySetAccessible()) {
+                return payload.equals(blank);
+            }
+            if (!Objects.deepEquals(field.get(payload), field.get(blank))) {
                 return false;
             }
         }
@@ -96,14 +102,24 @@ public final class Payloads {
     }
 
     /** Tells a payload of default values from one whose members the codec has skipped. */
-    private boolean namesAProperty(String json, Object payload) throws Exception {
+    private boolean namesAProperty(String json, Object payload, Type type) throws Exception {
         Set<String> given = Json.members(json).keySet();
-        if (fieldsOf(payload).stream().anyMatch(field -> given.contains(field.getName()))) {
+        if (given.stream().anyMatch(name -> isRead(name, type))) {
             return true;
         }
         String written = codec.write(payload);
         Set<String> known = Json.members(written).keySet();
         return !Collections.disjoint(given, known) || (given.isEmpty() && known.isEmpty());
+    }
+
+    /** Asks the codec, because a field's name need not be that of a property. */
+    private boolean isRead(String name, Type type) {
+        try {
+            Object probe = codec.read("{" + Json.quote(name) + ": " + ODD_VALUE + "}", type);
+            return probe == null || !isBlank(probe, type);
+        } catch (Exception e) {
+            return true;
+        }
     }
 
     private static List<Field> fieldsOf(Object payload) {
