@@ -145,7 +145,10 @@ public final class QueueWorker implements AutoCloseable {
             return this;
         }
 
-        /** Sets the most handlers that run at once. The default is 4, or half of a smaller pool of Hikari. */
+        /**
+         * Sets the most handlers that run at once. The default is 4, or half of a smaller pool of Hikari. A worker with
+         * the default does not start if its pool's workers could then take all connections.
+         */
         public Builder concurrency(int concurrency) {
             this.concurrency = between("concurrency", concurrency, 10_000);
             return this;
@@ -225,6 +228,7 @@ public final class QueueWorker implements AutoCloseable {
                     connections,
                     listen ? new Pool(listenWith) : null,
                     concurrency > 0 ? concurrency : Math.max(1, Math.min(connections.size() / 2, 4)),
+                    concurrency > 0,
                     batchSize == 0 && handlers.takeBatches() ? 100 : batchSize,
                     timeout,
                     stopGrace,

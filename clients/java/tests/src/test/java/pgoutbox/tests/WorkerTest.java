@@ -59,6 +59,13 @@ class WorkerTest extends Fixture {
     }
 
     @Test
+    void workersThatWouldFillTheirPoolByDefaultAreRefused() {
+        start(worker().on(RUN, writing));
+        assertThatThrownBy(() -> start(worker().on(RUN, writing))).hasMessageContaining("concurrency()");
+        assertThat(start(worker().concurrency(2).on(RUN, writing)).isAlive()).isTrue();
+    }
+
+    @Test
     void aStopLetsAHandlerCommitAndTheWorkerCanStartAgain() throws Exception {
         CountDownLatch began = new CountDownLatch(1);
         AtomicReference<QueueWorker> worker = new AtomicReference<>();
@@ -131,6 +138,18 @@ class WorkerTest extends Fixture {
             assertThat(connection.getNetworkTimeout()).isEqualTo(77_000);
             assertThat(connection.unwrap(PGConnection.class).getAutosave()).isEqualTo(AutoSave.ALWAYS);
         }
+    }
+
+    @Test
+    void leasesOnABorrowedConnectionCountWithoutAutoCommit() throws Exception {
+        PGSimpleDataSource driver = new PGSimpleDataSource();
+        driver.setUrl(URL);
+        pool.setDataSource(driver);
+        pool.setAutoCommit(false);
+        handleOnce(worker(), (connection, event) -> {
+            throw new IOException("once");
+        });
+        assertFirstAttemptFailed("once");
     }
 
     @Test

@@ -20,6 +20,7 @@ public record Config(
         Pool pool,
         @Nullable Pool listenWith,
         int concurrency,
+        boolean isConcurrencyChosen,
         int batchSize,
         Duration timeout,
         Duration stopGrace,
