@@ -3,9 +3,13 @@ package pgoutbox.tests;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import java.lang.reflect.InvocationHandler;
+import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Instant;
+import java.util.ArrayList;
+import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.UUID;
@@ -81,6 +85,22 @@ class EnqueueTest extends Fixture {
                             ((RawJson) listed.get(1).payload()).text()))
                     .isEqualTo(odd);
         }
+    }
+
+    @Test
+    void manyEventsTakeOneStatement() throws Exception {
+        List<String> calls = new ArrayList<>();
+        try (Connection connection = begin()) {
+            InvocationHandler noting = (proxy, method, arguments) -> {
+                calls.add(method.getName());
+                return method.invoke(connection, arguments);
+            };
+            Connection noted = (Connection)
+                    Proxy.newProxyInstance(getClass().getClassLoader(), new Class<?>[] {Connection.class}, noting);
+            OUTBOX.enqueueAll(noted, Collections.nCopies(50, OutgoingEvent.of("order", 1, "placed", new Placed(1))));
+            assertThat(OutboxTesting.enqueued(connection)).hasSize(50);
+        }
+        assertThat(calls).containsExactly("getAutoCommit", "prepareStatement");
     }
 
     @Test
