@@ -25,7 +25,7 @@ sub check_with_database
 	local $ENV{OUTBOX_TEST_DATABASE} = jdbc_url($node, $database);
 
 	$node->safe_psql($database, <<'SQL');
-CREATE TABLE effects (n bigint GENERATED ALWAYS AS IDENTITY, queue text, name text);
+CREATE TABLE effects (n bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, queue text, name text);
 CREATE TABLE deferred (n integer UNIQUE DEFERRABLE INITIALLY DEFERRED);
 SQL
 	check_junit('tests', '--select-package=pgoutbox.tests');

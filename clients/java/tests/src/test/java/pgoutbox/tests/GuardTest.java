@@ -5,24 +5,32 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import java.io.IOException;
 import java.io.StringReader;
+import java.io.StringWriter;
+import java.nio.charset.StandardCharsets;
 import java.sql.Connection;
 import java.sql.DatabaseMetaData;
 import java.sql.DriverManager;
 import java.sql.PreparedStatement;
 import java.sql.ResultSet;
+import java.sql.SQLFeatureNotSupportedException;
 import java.sql.Savepoint;
 import java.sql.Statement;
+import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.stream.IntStream;
 import org.jooq.DSLContext;
 import org.jooq.SQLDialect;
 import org.jooq.impl.DSL;
 import org.junit.jupiter.api.Test;
 import org.postgresql.PGConnection;
+import org.postgresql.copy.PGCopyOutputStream;
+import pgoutbox.Event;
 import pgoutbox.Outbox;
 import pgoutbox.OutgoingEvent;
 import pgoutbox.QueueWorker;
+import pgoutbox.RawJson;
 import pgoutbox.RefusedException;
 import pgoutbox.testing.OutboxTesting;
 
@@ -124,6 +132,73 @@ class GuardTest extends Fixture {
         assertThat(bare.get().isClosed()).isTrue();
     }
 
+    private void beginCopy(Connection connection) throws Exception {
+        PGCopyOutputStream rows =
+                new PGCopyOutputStream(connection.unwrap(PGConnection.class), "COPY effects (queue, name) FROM STDIN");
+        rows.write((queue + "\thalf\n").getBytes(StandardCharsets.UTF_8));
+        rows.flush();
+    }
+
+    @Test
+    void aHandlerCanThrowInTheMiddleOfACopy() throws Exception {
+        handleOnce(worker(), (connection, event) -> {
+            beginCopy(connection);
+            throw new IOException("a bad row");
+        });
+        assertFirstAttemptFailed("a bad row");
+    }
+
+    @Test
+    void aCopyThatIsLeftOpenFailsTheAttempt() throws Exception {
+        handleOnce(worker(), (connection, event) -> beginCopy(connection));
+        assertFirstAttemptFailed("its COPY");
+    }
+
+    @Test
+    void aTimeoutEndsACopy() throws Exception {
+        handleOnce(
+                worker().timeout(Duration.ofSeconds(3)),
+                (connection, event) -> connection
+                        .unwrap(PGConnection.class)
+                        .getCopyAPI()
+                        .copyOut("COPY (SELECT pg_sleep(3600)) TO STDOUT", new StringWriter()));
+        assertFirstAttemptFailed("timed out");
+    }
+
+    /** Hikari closes a connection at this error, on a thread of its own. */
+    @Test
+    void aConnectionThatThePoolEvictsCostsOnlyItsOwnMessageAnAttempt() throws Exception {
+        put(40);
+        start(worker().batchSize(8).onBatch(RUN, (connection, events) -> {
+            for (Event<RawJson> event : events) {
+                write(connection, event.aggregateId() + "/" + event.attempt());
+            }
+            if (events.stream().anyMatch(event -> event.aggregateId().endsWith("0") && event.attempt() == 1)) {
+                assertThatThrownBy(connection::createClob).isInstanceOf(SQLFeatureNotSupportedException.class);
+            }
+        }));
+        awaitEmptyQueue();
+        assertThat(effects())
+                .containsExactlyInAnyOrderElementsOf(IntStream.rangeClosed(1, 40)
+                        .mapToObj(n -> n + (n % 10 == 0 ? "/2" : "/1"))
+                        .toList());
+    }
+
+    @Test
+    void anUpdatableResultOfTheGuardedPoolIsRefused() throws Exception {
+        handleOnce(worker(), (connection, event) -> {
+            try (Connection second = Outbox.guard(pool).getConnection()) {
+                ResultSet rows = second.createStatement(ResultSet.TYPE_FORWARD_ONLY, ResultSet.CONCUR_UPDATABLE)
+                        .executeQuery("SELECT n, queue, name FROM effects LIMIT 0");
+                rows.moveToInsertRow();
+                rows.updateString("queue", queue);
+                rows.updateString("name", "outside");
+                rows.insertRow();
+            }
+        });
+        assertFirstAttemptFailed("Outbox.outside()");
+    }
+
     @Test
     void jooqSharesTheTransaction() throws Exception {
         handleOnce(
@@ -177,7 +252,10 @@ class GuardTest extends Fixture {
                 "SET search_path = a",
                 "RESET ROLE",
                 "SELECT set_config('a.b', lower('c'), false)",
+                "select \"pg_catalog\".\"set_config\"('a.b', 'c', false)",
                 "SELECT pg_try_advisory_lock (1)",
+                "select \"pg_advisory_lock\"(1)",
+                "PREPARE p AS SELECT 1",
                 "CREATE TEMP TABLE t ()",
                 "CREATE TABLE \"pg_temp\".t ()",
                 "SELECT 1 INTO TEMP t",

@@ -103,12 +103,13 @@ public final class Guard extends JdbcProxy {
             result = forward(proxy, method, arguments);
             return result;
         } finally {
-            note(name, arguments, result);
+            note(method, arguments, result);
             seal.leave();
         }
     }
 
-    private void note(String name, Object[] arguments, @Nullable Object result) {
+    private void note(Method method, Object[] arguments, @Nullable Object result) {
+        String name = method.getName();
         switch (name) {
             case "unwrap" -> seal.expose();
             case "addBatch" -> seal.noteBatch(this, true);
@@ -120,11 +121,7 @@ public final class Guard extends JdbcProxy {
                 }
             }
         }
-        if (name.startsWith("execute")
-                || name.equals("insertRow")
-                || name.equals("updateRow")
-                || name.equals("deleteRow")
-                || name.equals("unwrap")) {
+        if (name.startsWith("execute") || writesRow(method) || name.equals("unwrap")) {
             seal.noteStatement();
             savepoints.noteStatement();
         }

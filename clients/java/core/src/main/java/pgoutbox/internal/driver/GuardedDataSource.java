@@ -51,7 +51,7 @@ public final class GuardedDataSource implements DataSource {
         Object intercept(Object proxy, Method method, Object[] arguments) throws Throwable {
             Attempt attempt = Scope.current();
             String sql = sqlOf(method, arguments);
-            if (attempt != null && sql != null && !SqlRules.onlyReads(sql)) {
+            if (attempt != null && (sql != null ? !SqlRules.onlyReads(sql) : writesRow(method))) {
                 throw attempt.refuse("a statement that may write bypasses the handler's transaction, so a retry would "
                         + "repeat it: use the handler's own connection, or Outbox.outside() if that is meant");
             }

@@ -27,6 +27,7 @@ abstract class JdbcProxy implements InvocationHandler {
             "executeQuery",
             "executeUpdate",
             "executeLargeUpdate");
+    private static final Set<String> WRITING_ROWS = Set.of("insertRow", "updateRow", "deleteRow");
 
     final Object target;
 
@@ -56,6 +57,11 @@ abstract class JdbcProxy implements InvocationHandler {
         return arguments.length > 0 && arguments[0] instanceof String sql && TAKING_SQL.contains(method.getName())
                 ? sql
                 : null;
+    }
+
+    /** Returns whether a call writes through an updatable result. */
+    static boolean writesRow(Method method) {
+        return WRITING_ROWS.contains(method.getName());
     }
 
     @Override

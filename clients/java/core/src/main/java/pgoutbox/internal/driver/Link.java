@@ -118,6 +118,31 @@ public final class Link {
         return driver.getTransactionState() == TransactionState.FAILED;
     }
 
+    /** Returns whether the pool has taken its connection back, as Hikari does at some errors. It closes it later. */
+    public boolean isEvicted() {
+        try {
+            return connection.isClosed() && isOpen();
+        } catch (SQLException e) {
+            return true;
+        }
+    }
+
+    /**
+     * Returns whether a COPY is open, behind which any statement would wait for ever. The driver tells that only by
+     * waiting, and an interrupt ends that wait. In a transaction, this call sends and reads nothing.
+     */
+    public boolean isCopying() {
+        Thread.currentThread().interrupt();
+        try {
+            driver.getQueryExecutor().processNotifies();
+            return false;
+        } catch (SQLException e) {
+            return e.getCause() instanceof InterruptedException;
+        } finally {
+            Thread.interrupted();
+        }
+    }
+
     /** Returns false once the connection is known to be lost. */
     public boolean isOpen() {
         return !isAborted;
@@ -125,6 +150,9 @@ public final class Link {
 
     /** Rolls back, and returns whether the connection can be used again. A read-only session is ended. */
     public boolean recover(Duration patience, boolean isReadOnly) {
+        if (isEvicted()) {
+            return false;
+        }
         try {
             if (driver.getTransactionState() != TransactionState.IDLE) {
                 execute(patience, Sql.ROLLBACK);

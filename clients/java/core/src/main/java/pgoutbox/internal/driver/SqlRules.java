@@ -7,6 +7,9 @@ import org.jspecify.annotations.Nullable;
 
 /** Judges a handler's SQL by its text. The patterns match a {@link Skeleton}. */
 final class SqlRules {
+    /** The skeleton would hide these names, which jOOQ quotes. */
+    private static final Pattern QUOTED_NAME = Pattern.compile("\"(pg_temp|set_config|pg_\\w*advisory_lock\\w*)\"");
+
     private static final Pattern TO_SAVEPOINT = Pattern.compile("rollback (work |transaction )?to\\b");
     private static final Pattern LOCAL_SETTING = Pattern.compile("set (local|transaction|constraints) ");
     private static final Pattern CREATES_TEMPORARY = Pattern.compile("create ((or|replace|global|local) )*temp(orary)? "
@@ -36,8 +39,7 @@ final class SqlRules {
      */
     static @Nullable String objectionTo(String sql) {
         boolean isInFunction = false;
-        // The skeleton would hide a quoted name.
-        for (String statement : Skeleton.statementsOf(sql.replace("\"pg_temp\"", " pg_temp "))) {
+        for (String statement : Skeleton.statementsOf(QUOTED_NAME.matcher(sql).replaceAll(" $1 "))) {
             if (isInFunction) {
                 isInFunction = !statement.equals("end");
                 continue;
@@ -95,6 +97,9 @@ final class SqlRules {
         }
         if (verb.equals("listen")) {
             return outlasts("LISTEN", "listen on a connection of your own");
+        }
+        if (verb.equals("prepare")) {
+            return outlasts("PREPARE", "use prepareStatement()");
         }
         if (verb.equals("declare") && statement.contains(" with hold for")) {
             return outlasts("a cursor WITH HOLD", "leave out WITH HOLD");

@@ -8,6 +8,7 @@ import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.event.Level;
+import pgoutbox.RefusedException;
 import pgoutbox.internal.core.Sql;
 import pgoutbox.internal.core.SqlStates;
 import pgoutbox.internal.core.Verdict;
@@ -179,8 +180,11 @@ final class Slot {
         Link used = Objects.requireNonNull(link);
         Seal.Ending ending = attempt.callHandler(used);
         Throwable error = attempt.collect();
-        if (ending.isBusy() || attempt.interruption() == Interruption.LOST) {
+        if (mayBeInUse(attempt, ending) || attempt.interruption() == Interruption.LOST) {
             discard(attempt);
+        } else if (ending.isExposed() && used.isCopying()) {
+            discard(attempt);
+            error = error != null ? error : new RefusedException("the handler has returned without ending its COPY");
         }
         SlotAttempt next = null;
         if (ending.hasCommitted()) {
@@ -200,6 +204,11 @@ final class Slot {
         }
         lookIfLow();
         return next;
+    }
+
+    /** The seal does not see the calls of a handler that has the bare connection. */
+    private static boolean mayBeInUse(SlotAttempt attempt, Seal.Ending ending) {
+        return ending.isBusy() || (ending.isExposed() && attempt.interruption() != null);
     }
 
     /** Returns an attempt for the backlog's next batch, whose begin can share the round trip of a commit. */
