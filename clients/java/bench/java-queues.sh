@@ -8,6 +8,10 @@ JAVA_LIBRARY=$WORK/src/clients/java
 JAVA_BENCH=(java -Xmx1g -cp "$JAVA_LIBRARY/bench/target/classes:$JAVA_LIBRARY/bench/target/lib/*")
 SCHEDULER_THREADS=(8 20 50)
 
+java_version() { java --version | sed -n '1s/^[^ ]* \([0-9]*\).*/\1/p'; }
+
+has_virtual_threads() { [ "$(java_version)" -ge 21 ]; }
+
 jdbc_url() { echo "jdbc:postgresql://127.0.0.1:$PGPORT/$PGDATABASE?user=$PGUSER"; }
 
 # start_consumer KIND HANDLERS replaces the function of effects.sh. Workers.java has the kinds.
@@ -76,7 +80,7 @@ scheduler_rate() {
 	record scheduler "$(highest scheduler_tried)"
 }
 
-# spring_rate starter|modulith
+# spring_rate PROFILE [FIGURE OPTION]: SpringShop.java has the profiles.
 spring_rate() {
 	local events=$((short_backlog / 2)) options=(--spring.modulith.events.completion-mode=delete
 		"--spring.task.execution.pool.core-size=$CONCURRENCY")
@@ -85,9 +89,9 @@ spring_rate() {
 	begin_java_run
 	if [ "$1" = starter ]; then
 		durable=shop subscribe OUTBOX ''
-		options=("--outbox.queues.shop.concurrency=$CONCURRENCY")
+		options=("--outbox.queues.shop.concurrency=$CONCURRENCY" "${@:3}")
 	fi
-	record "$1" "$("${JAVA_BENCH[@]}" pgoutbox.bench.SpringShop "--spring.profiles.active=$1" "${options[@]}" \
+	record "${2:-$1}" "$("${JAVA_BENCH[@]}" pgoutbox.bench.SpringShop "--spring.profiles.active=$1" "${options[@]}" \
 		"--spring.datasource.url=$(jdbc_url)" --spring.datasource.hikari.maximum-pool-size=20 \
 		--spring.main.banner-mode=off "--events=$events" "--payload=${JSON_PAYLOAD/263.00/0}")"
 	[ "$(sql -c 'SELECT count(*), count(DISTINCT n) FROM effects')" = "$((2 * events))|$((2 * events))" ] ||
@@ -116,18 +120,23 @@ run_java_queues() {
 	create_java_tables
 
 	send_both_backlogs
-	each_round in_turns "our_rate single short $short_backlog" "our_rate batches order $long_backlog" \
-		scheduler_rate floor_rate
-	each_round in_turns 'spring_rate starter' 'spring_rate modulith'
+	local plain=("our_rate single short $short_backlog" "our_rate batches order $long_backlog" scheduler_rate floor_rate)
+	local spring=('spring_rate starter' 'spring_rate modulith' 'spring_rate bare')
+	if has_virtual_threads; then
+		plain+=("our_rate virtual short $short_backlog")
+		spring+=('spring_rate starter virtual_starter --spring.threads.virtual.enabled=true')
+	fi
+	each_round in_turns "${plain[@]}"
+	each_round in_turns "${spring[@]}"
 	batch_heap small_mb "$memory_backlog"
 	batch_heap large_mb $((10 * memory_backlog))
 }
 
-# ratio_row TEXT ABOVE BELOW DECIMALS at_least|at_most GOAL
+# ratio_row TEXT ABOVE BELOW DECIMALS [at_least|at_most GOAL]
 ratio_row() {
 	record_ratios "$2_to_$3" "$2" "$3" >/dev/null
 	table_row "$1" "$(spread "$2" "$4")" "$(spread "$3" "$4")" "$(spread "$2_to_$3" 2)"
-	target "Java: $1" "$2_to_$3" "$5" "$6"
+	[ $# = 4 ] || target "Java: $1" "$2_to_$3" "$5" "$6"
 }
 
 version_in_pom() { sed -n "s,.*<$1.version>\(.*\)</.*,\1,p" "$JAVA_LIBRARY/pom.xml" "$JAVA_LIBRARY/bench/pom.xml"; }
@@ -138,7 +147,8 @@ report_java_queues() {
 
 		Events have about 256 bytes of JSON. Each handler has a typed payload, and inserts one row for each event.
 		A batch of 100 does that in one statement. Each process has a pool of 20 connections, and ours runs $CONCURRENCY handlers at once.
-		The first half of each run warms the JVM, and is not counted. The first three rates begin with a filled queue.
+		The first half of each run warms the JVM, and is not counted. The rates without Spring begin with a filled queue.
+		All run on Java $(java_version). Each of our attempts has a new thread, which from Java 21 can be a virtual one.
 
 		db-scheduler $(version_in_pom db-scheduler) uses \`pollUsingLockAndFetch(0.5, 4.0)\`, and removes each task in the transaction of its effect.
 		Its rate is the best of these numbers of threads: ${SCHEDULER_THREADS[*]}. It keeps no order.
@@ -147,6 +157,7 @@ report_java_queues() {
 		With Spring Boot $(version_in_pom boot4), four writers and the listeners each save an entity with JPA. That rate counts from the first publisher's transaction to the last listener's commit.
 		Modulith $(version_in_pom modulith2) has its JDBC registry, deletes completed publications, and runs $CONCURRENCY listeners at once.
 		**Its events stay in the process, while ours cross NATS.** It keeps no order, and can repeat an effect after a crash.
+		Bare JPA has only the two transactions, and stores no event.
 
 		The heap is the most that a full collection leaves in a worker with batches, and is measured once.
 
@@ -155,6 +166,13 @@ report_java_queues() {
 	ratio_row 'single messages / db-scheduler, a second' single scheduler 0 at_least 1.5
 	ratio_row 'batches / db-scheduler, a second' batches scheduler 0 at_least 3
 	ratio_row 'single messages / the floor of plain JDBC, a second' single floor 0 at_least 0.65
+	ratio_row 'the floor of plain JDBC / db-scheduler, a second' floor scheduler 0
 	ratio_row "the starter with JPA / Modulith's JDBC registry, a second" starter modulith 0 at_least 2
+	ratio_row "bare JPA / Modulith's JDBC registry, a second" bare modulith 0
+	if has_virtual_threads; then
+		ratio_row 'single messages on virtual threads / db-scheduler, a second' virtual scheduler 0 at_least 1.5
+		ratio_row 'single messages on virtual threads / the floor, a second' virtual floor 0 at_least 0.65
+		ratio_row "the starter on virtual threads / Modulith's, a second" virtual_starter modulith 0 at_least 2
+	fi
 	ratio_row "MB of heap at a backlog of $((10 * memory_backlog)) / of $memory_backlog" large_mb small_mb 1 at_most 1.2
 }

@@ -6,6 +6,7 @@ import jakarta.persistence.Id;
 import jakarta.persistence.Table;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Consumer;
 import java.util.stream.Stream;
@@ -24,7 +25,7 @@ import tools.jackson.databind.json.JsonMapper;
 
 /**
  * Publishes {@code --events} with {@code --payload}, twice, and prints the rate of the second time, up to the last
- * listener's commit. The profile {@code starter} or {@code modulith} chooses their way.
+ * listener's commit. The profile {@code starter}, {@code modulith} or {@code bare} chooses their way.
  */
 @SpringBootApplication
 public class SpringShop {
@@ -105,10 +106,7 @@ public class SpringShop {
                 app.getBean(JsonMapper.class).readValue(app.getEnvironment().getProperty("payload"), Order.class);
         EntityManager entities = app.getBean(EntityManager.class);
         TransactionTemplate transaction = app.getBean(TransactionTemplate.class);
-        OutboxTemplate outbox = app.getBean(OutboxTemplate.class);
-        Consumer<Order> publish = app.getEnvironment().matchesProfiles("starter")
-                ? event -> outbox.enqueue("order", event.total(), "placed", event)
-                : app::publishEvent;
+        Consumer<Order> publish = publisher(app);
 
         return () -> {
             for (int n = next.getAndIncrement(); n < end; n = next.getAndIncrement()) {
@@ -120,5 +118,21 @@ public class SpringShop {
                 });
             }
         };
+    }
+
+    private static Consumer<Order> publisher(ApplicationContext app) {
+        if (app.getEnvironment().matchesProfiles("starter")) {
+            OutboxTemplate outbox = app.getBean(OutboxTemplate.class);
+            return event -> outbox.enqueue("order", event.total(), "placed", event);
+        }
+        if (app.getEnvironment().matchesProfiles("modulith")) {
+            return app::publishEvent;
+        }
+        // The floor has the two transactions, and stores no event.
+        EntityManager entities = app.getBean(EntityManager.class);
+        TransactionTemplate transaction = app.getBean(TransactionTemplate.class);
+        Executor listeners = app.getBean("applicationTaskExecutor", Executor.class);
+        return event ->
+                listeners.execute(() -> transaction.executeWithoutResult(status -> entities.persist(Effect.of(event))));
     }
 }

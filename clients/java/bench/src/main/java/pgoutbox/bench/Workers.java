@@ -14,6 +14,7 @@ import java.util.List;
 import java.util.Queue;
 import java.util.UUID;
 import java.util.concurrent.ConcurrentLinkedQueue;
+import org.springframework.core.task.VirtualThreadTaskExecutor;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.TransactionAwareDataSourceProxy;
 import org.springframework.jdbc.support.JdbcTransactionManager;
@@ -39,9 +40,12 @@ public final class Workers {
         QueueWorker.Builder worker = Outbox.create(new Jackson3Codec(JSON))
                 .worker(arguments[2], POOL)
                 .concurrency(handlers);
+        if (arguments[1].equals("virtual")) {
+            worker.threadFactory(new VirtualThreadTaskExecutor().getVirtualThreadFactory());
+        }
 
         switch (arguments[1]) {
-            case "single" ->
+            case "single", "virtual" ->
                 worker.on("placed", Order.class, (connection, event) -> insert(connection, event.payload()))
                         .build()
                         .start();
