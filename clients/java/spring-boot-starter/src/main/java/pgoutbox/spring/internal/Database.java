@@ -5,6 +5,8 @@ import java.util.Objects;
 import java.util.Optional;
 import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
+import org.postgresql.core.BaseConnection;
+import org.postgresql.core.TransactionState;
 import org.springframework.jdbc.core.ConnectionCallback;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
@@ -13,6 +15,7 @@ import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
 import org.springframework.transaction.TransactionStatus;
+import org.springframework.transaction.UnexpectedRollbackException;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import pgoutbox.RefusedException;
 import pgoutbox.spi.Attempt;
@@ -82,8 +85,12 @@ public final class Database implements TransactionExecutionListener {
         if (transaction.status().isReadOnly()) {
             throw refuse("an event cannot be enqueued in a read-only transaction; remove readOnly from @Transactional");
         }
-        transaction.flushEntities();
         Attempt attempt = transaction.attempt();
+        if (attempt == null && transaction.noteEnqueue() && Jpa.IS_PRESENT) {
+            // The flush of the commit follows beforeCommit(), and its callbacks can enqueue.
+            Jpa.afterLastFlush(transaction.database().manager, this::requireNotAborted);
+        }
+        transaction.flushEntities();
         return Objects.requireNonNull(jdbc.execute(
                 (Connection bound) -> work.doInConnection(attempt != null ? attempt.connection() : bound)));
     }
@@ -131,10 +138,45 @@ public final class Database implements TransactionExecutionListener {
     @Override
     public void beforeCommit(TransactionExecution transaction) {
         OpenTransaction open = transaction.isNewTransaction() ? OpenTransaction.current() : null;
-        Attempt attempt = open != null ? open.attempt() : null;
-        if (open != null && attempt != null && !transaction.isRollbackOnly()) {
+        if (open == null || transaction.isRollbackOnly()) {
+            return;
+        }
+        Attempt attempt = open.attempt();
+        if (attempt != null) {
             open.flushEntities();
             attempt.allowCommit();
+        } else if (open.hasEnqueued() && isAborted()) {
+            // Spring takes this exception to mean that the rollback has happened.
+            rollBack();
+            throw aborted();
+        }
+    }
+
+    /** PostgreSQL answers the COMMIT of an aborted transaction with a rollback, and pgjdbc reports no error. */
+    private boolean isAborted() {
+        return Boolean.TRUE.equals(jdbc.execute((Connection bound) -> bound.isWrapperFor(BaseConnection.class)
+                && bound.unwrap(BaseConnection.class).getTransactionState() == TransactionState.FAILED));
+    }
+
+    private void requireNotAborted() {
+        if (isAborted()) {
+            throw aborted();
+        }
+    }
+
+    private static UnexpectedRollbackException aborted() {
+        return new UnexpectedRollbackException("the transaction and its events are rolled back, because an error of"
+                + " the database was caught; let that error through, or roll back to a savepoint after it");
+    }
+
+    private void rollBack() {
+        if (manager instanceof DataSourceTransactionManager) {
+            jdbc.execute((Connection bound) -> {
+                bound.rollback();
+                return true;
+            });
+        } else {
+            Jpa.rollBack(manager);
         }
     }
 }

@@ -1,9 +1,13 @@
 package pgoutbox.spring.internal;
 
 import jakarta.persistence.EntityManager;
+import jakarta.persistence.EntityManagerFactory;
+import jakarta.transaction.Synchronization;
 import java.util.List;
+import java.util.Objects;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
+import org.hibernate.Transaction;
 import org.jspecify.annotations.Nullable;
 import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.orm.jpa.JpaTransactionManager;
@@ -33,6 +37,43 @@ final class Jpa {
 
     static void detachEntities() {
         entityManagers().forEach(EntityManager::clear);
+    }
+
+    /** Rolls back this thread's transaction of a manager of JPA. Its entity manager may outlive it, as in a view. */
+    static void rollBack(PlatformTransactionManager manager) {
+        EntityManager entities = entityManagerOf((JpaTransactionManager) manager);
+        entities.getTransaction().rollback();
+        entities.clear();
+    }
+
+    /** If the manager is one of JPA, runs a check between the last flush of this thread's transaction and its commit. */
+    static void afterLastFlush(PlatformTransactionManager manager, Runnable check) {
+        if (manager instanceof JpaTransactionManager jpa) {
+            BeforeCompletion.register(entityManagerOf(jpa), check);
+        }
+    }
+
+    private static EntityManager entityManagerOf(JpaTransactionManager manager) {
+        EntityManagerFactory factory = Objects.requireNonNull(manager.getEntityManagerFactory());
+        Object holder = Objects.requireNonNull(TransactionSynchronizationManager.getResource(factory));
+        return ((EntityManagerHolder) holder).getEntityManager();
+    }
+
+    /** This class needs Hibernate, so it is loaded only for a transaction of JPA. */
+    private record BeforeCompletion(Runnable check) implements Synchronization {
+        static void register(EntityManager entities, Runnable check) {
+            if (entities.getTransaction() instanceof Transaction transaction) {
+                transaction.registerSynchronization(new BeforeCompletion(check));
+            }
+        }
+
+        @Override
+        public void beforeCompletion() {
+            check.run();
+        }
+
+        @Override
+        public void afterCompletion(int status) {}
     }
 
     /**

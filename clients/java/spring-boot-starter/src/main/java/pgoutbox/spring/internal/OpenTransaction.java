@@ -15,6 +15,7 @@ final class OpenTransaction implements TransactionSynchronization {
     private final Database database;
     private final TransactionStatus status;
     private @Nullable Attempt attempt;
+    private boolean hasEnqueued;
     private boolean hasCommitted;
 
     OpenTransaction(Database database, TransactionStatus status) {
@@ -51,6 +52,17 @@ final class OpenTransaction implements TransactionSynchronization {
 
     void setAttempt(@Nullable Attempt attempt) {
         this.attempt = attempt;
+    }
+
+    /** Notes an enqueue, and returns whether it is the first. */
+    boolean noteEnqueue() {
+        boolean isFirst = !hasEnqueued;
+        hasEnqueued = true;
+        return isFirst;
+    }
+
+    boolean hasEnqueued() {
+        return hasEnqueued;
     }
 
     /** Writes JPA's pending changes, unless the caller is a callback of Hibernate, such as {@code @PostPersist}. */

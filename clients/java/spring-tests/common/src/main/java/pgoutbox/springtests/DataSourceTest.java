@@ -6,6 +6,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import com.zaxxer.hikari.HikariDataSource;
 import java.io.IOException;
 import java.util.List;
+import java.util.UUID;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Supplier;
 import javax.sql.DataSource;
@@ -19,8 +20,11 @@ import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.jdbc.datasource.TransactionAwareDataSourceProxy;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.UnexpectedRollbackException;
 import org.springframework.transaction.support.TransactionTemplate;
 import pgoutbox.Outbox;
+import pgoutbox.OutgoingEvent;
 import pgoutbox.RefusedException;
 import pgoutbox.spring.OutboxTemplate;
 
@@ -106,6 +110,36 @@ class DataSourceTest {
             });
         }
         assertThat(Db.events(name, "1")).isEmpty();
+    }
+
+    private void enqueueOneIdTwice(ApplicationContext app) {
+        OutgoingEvent event =
+                OutgoingEvent.of("order", name, "twice", List.of()).withId(UUID.randomUUID());
+        app.getBean(OutboxTemplate.class).enqueue(event);
+        app.getBean(OutboxTemplate.class).enqueue(event);
+    }
+
+    @Test
+    void aCaughtErrorOfTheDatabaseFailsTheCommitUnlessItWasNested() {
+        PlainApps.withPool().run(app -> {
+            TransactionTemplate transaction = transaction(app, "transactionManager");
+            TransactionTemplate nested = transaction(app, "transactionManager");
+            nested.setPropagationBehavior(TransactionDefinition.PROPAGATION_NESTED);
+
+            assertThatThrownBy(() -> transaction.executeWithoutResult(status -> {
+                        PlainApps.insertNote(app, name);
+                        Scripts.swallow(() -> enqueueOneIdTwice(app));
+                    }))
+                    .isInstanceOf(UnexpectedRollbackException.class);
+            assertThat(Db.notes(name)).isZero();
+
+            transaction.executeWithoutResult(status -> {
+                PlainApps.insertNote(app, name);
+                Scripts.swallow(() -> nested.executeWithoutResult(inner -> enqueueOneIdTwice(app)));
+            });
+            assertThat(Db.notes(name)).isOne();
+            assertThat(Db.events(name, "1")).isEmpty();
+        });
     }
 
     static class Other {

@@ -4,13 +4,16 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
+import com.zaxxer.hikari.HikariDataSource;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicBoolean;
 import org.junit.jupiter.api.Test;
 import org.springframework.dao.DuplicateKeyException;
 import org.springframework.dao.OptimisticLockingFailureException;
+import org.springframework.transaction.UnexpectedRollbackException;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import pgoutbox.OutgoingEvent;
@@ -52,6 +55,69 @@ class EnqueueTest extends WithShop {
 
         assertThatThrownBy(() -> service.required(() -> outbox.enqueue(event)))
                 .isInstanceOf(DuplicateKeyException.class);
+    }
+
+    private void swallowAFailingEnqueue() {
+        Scripts.swallow(() -> outbox.enqueue("order", name, "huge", "x".repeat(3_000_000)));
+    }
+
+    @Test
+    void aCaughtErrorOfTheDatabaseFailsTheCommit() {
+        AtomicBoolean hasHeard = new AtomicBoolean();
+        assertThatThrownBy(() -> service.required(() -> {
+                    notes.save(new Note(name));
+                    afterCommit(() -> hasHeard.set(true));
+                    swallowAFailingEnqueue();
+                }))
+                .isInstanceOf(UnexpectedRollbackException.class);
+
+        assertThat(hasHeard).isFalse();
+        assertThat(Db.notes(name)).isZero();
+    }
+
+    @Test
+    void aCommitThatFailsSoGivesItsConnectionBack() {
+        for (int i = 0; i <= SHOP.getBean(HikariDataSource.class).getMaximumPoolSize(); i++) {
+            assertThatThrownBy(() -> service.required(() -> {
+                        enqueue("lost");
+                        Scripts.swallow(() -> jdbc.sql("SELECT 1 / 0").query().listOfRows());
+                    }))
+                    .isInstanceOf(UnexpectedRollbackException.class);
+        }
+        service.required(() -> enqueue("kept"));
+
+        assertThat(types()).containsExactly("kept");
+    }
+
+    @Test
+    void aCaughtErrorInTheFlushOfTheCommitFailsIt() {
+        AtomicBoolean hasHeard = new AtomicBoolean();
+        Note note = new Note(name, callback -> {
+            if (callback.equals("PostUpdate")) {
+                swallowAFailingEnqueue();
+            }
+        });
+        assertThatThrownBy(() -> service.required(() -> {
+                    afterCommit(() -> hasHeard.set(true));
+                    notes.save(note).rename("renamed");
+                }))
+                .hasRootCauseInstanceOf(UnexpectedRollbackException.class);
+
+        assertThat(hasHeard).isFalse();
+        assertThat(Db.notes(name)).isZero();
+    }
+
+    @Test
+    void aProducerThatRecoversWithASavepointCommits() {
+        service.required(() -> {
+            notes.saveAndFlush(new Note(name));
+            jdbc.sql("SAVEPOINT a").update();
+            swallowAFailingEnqueue();
+            jdbc.sql("ROLLBACK TO a").update();
+        });
+
+        assertThat(Db.notes(name)).isOne();
+        assertThat(types()).isEmpty();
     }
 
     @Test

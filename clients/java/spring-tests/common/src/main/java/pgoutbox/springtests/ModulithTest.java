@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import org.junit.jupiter.api.Test;
 import org.springframework.modulith.events.Externalized;
+import org.springframework.transaction.UnexpectedRollbackException;
 import pgoutbox.RefusedException;
 import pgoutbox.springtests.shop.Account;
 import pgoutbox.springtests.shop.Deposited;
@@ -12,6 +13,9 @@ import pgoutbox.springtests.shop.Deposited;
 class ModulithTest extends WithShop {
     @Externalized("#{'sale-' + shop()}")
     record SaleStarted(String shop) {}
+
+    @Externalized("shop::#{shop()}")
+    record Described(String shop, String text) {}
 
     record Internal(String shop) {}
 
@@ -53,6 +57,17 @@ class ModulithTest extends WithShop {
         });
 
         assertThat(Db.events(name, "1")).isEmpty();
+    }
+
+    @Test
+    void aCaughtErrorOfTheDatabaseFailsThePublishersCommit() {
+        assertThatThrownBy(() -> service.required(() -> {
+                    insertNote();
+                    Scripts.swallow(() -> SHOP.publishEvent(new Described(name, "x".repeat(3_000_000))));
+                }))
+                .isInstanceOf(UnexpectedRollbackException.class);
+
+        assertThat(Db.notes(name)).isZero();
     }
 
     @Test
