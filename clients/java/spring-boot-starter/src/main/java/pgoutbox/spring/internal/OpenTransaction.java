@@ -52,6 +52,10 @@ final class OpenTransaction implements TransactionSynchronization {
 
     void setAttempt(@Nullable Attempt attempt) {
         this.attempt = attempt;
+        if (attempt != null) {
+            // Otherwise an enqueue could flush earlier changes inside the savepoint, whose rollback would erase them.
+            attempt.beforeSavepoint(this::flushEntities);
+        }
     }
 
     /** Notes an enqueue, and returns whether it is the first. */

@@ -4,9 +4,11 @@ import java.sql.SQLException;
 import java.util.List;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
+import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.support.DefaultTransactionDefinition;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 import pgoutbox.spi.Attempt;
 import pgoutbox.spi.Transactions;
 import pgoutbox.spring.AttemptInitializer;
@@ -54,6 +56,9 @@ final class SpringTransactions implements Transactions {
         OpenTransaction transaction = database.requireTransaction();
         initialize(attempt);
         transaction.setAttempt(attempt);
+        // As in a worker, JdbcClient and jOOQ must get the guarded connection, or their savepoints would go unseen.
+        ConnectionHolder ofAttempt = new ConnectionHolder(attempt.connection(), true);
+        ConnectionHolder ofTest = bind(ofAttempt);
         try {
             attempt.handle();
         } catch (Exception | Error failure) {
@@ -63,7 +68,18 @@ final class SpringTransactions implements Transactions {
             throw failure;
         } finally {
             transaction.setAttempt(null);
+            bind(ofTest);
+            if (ofAttempt.isRollbackOnly()) {
+                ofTest.setRollbackOnly();
+            }
         }
+    }
+
+    /** Gives this thread's transaction another connection, and returns the one that it had. */
+    private ConnectionHolder bind(ConnectionHolder holder) {
+        Object previous = TransactionSynchronizationManager.unbindResource(database.dataSource());
+        TransactionSynchronizationManager.bindResource(database.dataSource(), holder);
+        return (ConnectionHolder) previous;
     }
 
     private void initialize(Attempt attempt) throws Exception {

@@ -6,6 +6,7 @@ import jakarta.persistence.EntityManager;
 import java.io.IOException;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.sql.Savepoint;
 import java.sql.Statement;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -135,6 +136,27 @@ class HandlerTest extends WithShop {
         assertFails(
                 "aborted",
                 () -> Scripts.swallow(() -> jdbc.sql("SELECT 1 / 0").query().listOfRows()));
+    }
+
+    @Test
+    void aSavepointInATextKeepsWhatJpaHadPutOff() {
+        assertWorksOnce(() -> {
+            work();
+            jdbc.sql("SAVEPOINT a").update();
+            enqueue("undone");
+            jdbc.sql("ROLLBACK TO a").update();
+        });
+    }
+
+    @Test
+    void aSavepointOfTheConnectionKeepsWhatJpaHadPutOff() {
+        assertWorksOnce(() -> {
+            work();
+            Connection connection = DataSourceUtils.getConnection(dataSource);
+            Savepoint savepoint = connection.setSavepoint();
+            enqueue("undone");
+            connection.rollback(savepoint);
+        });
     }
 
     @Test

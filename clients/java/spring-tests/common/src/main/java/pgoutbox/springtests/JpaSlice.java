@@ -6,9 +6,11 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import java.io.IOException;
 import java.time.Instant;
 import java.util.List;
+import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.context.annotation.Import;
+import org.springframework.jdbc.core.simple.JdbcClient;
 import org.springframework.test.context.ContextConfiguration;
 import org.springframework.test.context.TestPropertySource;
 import org.springframework.test.context.transaction.AfterTransaction;
@@ -78,6 +80,21 @@ abstract class JpaSlice {
                 .isInstanceOf(IOException.class);
 
         assertThat(accounts.findById(name).orElseThrow().balance()).isZero();
+        assertThat(tester.enqueued()).isEmpty();
+    }
+
+    @Test
+    void aSavepointKeepsWhatJpaHadPutOff(@Autowired DataSource dataSource) throws Exception {
+        JdbcClient jdbc = JdbcClient.create(dataSource);
+        handle(() -> {
+            accounts.save(new Account(name));
+            jdbc.sql("SAVEPOINT a").update();
+            outbox.enqueue("order", name, "undone", List.of());
+            jdbc.sql("ROLLBACK TO a").update();
+        });
+
+        assertThat(jdbc.sql("SELECT id FROM accounts").query(String.class).list())
+                .contains(name);
         assertThat(tester.enqueued()).isEmpty();
     }
 
