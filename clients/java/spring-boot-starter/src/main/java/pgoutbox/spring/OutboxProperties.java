@@ -1,10 +1,12 @@
 package pgoutbox.spring;
 
 import java.time.Duration;
+import java.time.temporal.ChronoUnit;
 import java.util.Map;
 import org.jspecify.annotations.Nullable;
 import org.springframework.boot.context.properties.ConfigurationProperties;
 import org.springframework.boot.context.properties.bind.DefaultValue;
+import org.springframework.boot.convert.DurationUnit;
 
 /**
  * The properties below {@code outbox}. One that is misspelled fails the start.
@@ -40,8 +42,8 @@ public record OutboxProperties(
      *
      * @param transactionManager Name of the transaction manager's bean. By default, outbox.transaction-manager.
      * @param concurrency Most handlers that run at once. By default, the queues share half of the pool, up to 4 each.
-     * @param timeout Time after which a handler's transaction ends. By default, one minute.
-     * @param stopGrace Time for which handlers may go on during a stop. By default, 10 seconds.
+     * @param timeout Time after which a handler's transaction ends, in seconds if it has no unit. By default, 60.
+     * @param stopGrace Time for which handlers may go on during a stop, in seconds if it has no unit. By default, 10.
      * @param batchSize Most messages of a batch. By default, 100.
      * @param ignoreUnknown Whether the events that have no handler are consumed. By default, they fail.
      * @param pollInterval Fixed sleep between polls. By default, it adapts.
@@ -51,8 +53,8 @@ public record OutboxProperties(
     public record Queue(
             @Nullable String transactionManager,
             @Nullable Integer concurrency,
-            @Nullable Duration timeout,
-            @Nullable Duration stopGrace,
+            @DurationUnit(ChronoUnit.SECONDS) @Nullable Duration timeout,
+            @DurationUnit(ChronoUnit.SECONDS) @Nullable Duration stopGrace,
             @Nullable Integer batchSize,
             @Nullable Boolean ignoreUnknown,
             @Nullable Duration pollInterval,

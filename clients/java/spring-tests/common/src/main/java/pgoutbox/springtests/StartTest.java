@@ -7,6 +7,7 @@ import com.zaxxer.hikari.HikariDataSource;
 import java.io.IOException;
 import java.net.URL;
 import java.nio.charset.StandardCharsets;
+import java.time.Duration;
 import java.util.Collections;
 import java.util.concurrent.CompletableFuture;
 import java.util.stream.Stream;
@@ -26,6 +27,7 @@ import org.springframework.transaction.annotation.Transactional;
 import pgoutbox.Event;
 import pgoutbox.spring.OutboxAutoConfiguration;
 import pgoutbox.spring.OutboxHandler;
+import pgoutbox.spring.OutboxProperties;
 import pgoutbox.springtests.Scripts.Call;
 import reactor.core.publisher.Mono;
 
@@ -140,6 +142,16 @@ class StartTest {
     })
     void aWrongPropertyIsRefused(String property, String text) {
         assertFails(runner.withBean(PlainApps.Handler.class).withPropertyValues(property), text);
+    }
+
+    @Test
+    void aLimitWithoutAUnitIsInSeconds() {
+        runner.withBean(PlainApps.Handler.class)
+                .withPropertyValues("outbox.queues.plain.timeout=30", "outbox.queues.plain.stop-grace=20")
+                .run(app -> assertThat(
+                                app.getBean(OutboxProperties.class).queues().get("plain"))
+                        .extracting(OutboxProperties.Queue::timeout, OutboxProperties.Queue::stopGrace)
+                        .containsExactly(Duration.ofSeconds(30), Duration.ofSeconds(20)));
     }
 
     @Test
