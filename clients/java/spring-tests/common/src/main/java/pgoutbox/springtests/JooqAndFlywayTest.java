@@ -4,11 +4,14 @@ import static org.assertj.core.api.Assertions.assertThat;
 
 import java.io.IOException;
 import java.util.List;
+import java.util.concurrent.CopyOnWriteArrayList;
+import javax.sql.DataSource;
 import org.jooq.DSLContext;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
+import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
 import org.springframework.boot.builder.SpringApplicationBuilder;
 import org.springframework.context.ConfigurableApplicationContext;
@@ -28,15 +31,39 @@ class JooqAndFlywayTest {
     private final DSLContext jooq = app.getBean(DSLContext.class);
 
     @EnableAutoConfiguration
-    @Import({PlainApps.Handler.class, MigratedHandler.class})
+    @Import({PlainApps.Handler.class, MigratedHandler.class, Migrations.class})
     static class App {}
 
-    /** Only a migration makes its queue, its message and its table. */
-    record MigratedHandler(JdbcClient jdbc) {
+    /**
+     * Only a migration makes its queue, its message and its table. It takes no bean of JdbcClient, because that would
+     * run the migrations without the starter's help.
+     */
+    record MigratedHandler(DataSource dataSource) {
         @OutboxHandler(queue = "migrated", type = "run")
         void run(Event<Scripts.Call> event) {
-            jdbc.sql("INSERT INTO migrated VALUES (?)").param(event.attempt()).update();
+            JdbcClient.create(dataSource)
+                    .sql("INSERT INTO migrated VALUES (?)")
+                    .param(event.attempt())
+                    .update();
         }
+    }
+
+    /** A worker outlasts a missing queue, so only its threads tell whether it has started too early. */
+    static class Migrations implements BeanPostProcessor {
+        final List<Boolean> hadWorkerAtEnd = new CopyOnWriteArrayList<>();
+
+        @Override
+        public Object postProcessAfterInitialization(Object bean, String beanName) {
+            if (beanName.equals("flywayInitializer")) {
+                hadWorkerAtEnd.add(hasWorker());
+            }
+            return bean;
+        }
+    }
+
+    private static boolean hasWorker() {
+        return Thread.getAllStackTraces().keySet().stream()
+                .anyMatch(thread -> thread.getName().startsWith("outbox-migrated"));
     }
 
     @BeforeAll
@@ -65,8 +92,10 @@ class JooqAndFlywayTest {
 
     @Test
     void lazyHandlersStartAfterTheMigrations() {
-        Db.await().until(() -> Db.count("SELECT count(*) FROM migrated") == 1);
+        assertThat(hasWorker()).isTrue();
+        assertThat(app.getBean(Migrations.class).hadWorkerAtEnd).containsExactly(false);
 
+        Db.await().until(() -> Db.count("SELECT count(*) FROM migrated") == 1);
         assertThat(Db.count("SELECT name::integer FROM migrated")).isOne();
         assertThat(app.getBeanNamesForType(JdbcTransactionManager.class)).hasSize(1);
     }
