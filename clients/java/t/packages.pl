@@ -1,10 +1,13 @@
 # A project outside the checkout gets the library from "scripts/dist java", and then from a git clone.
-# Its program handles a message, on the module path and on the class path.
+# Its program handles a message, on the module path and on the class path. The POM and the program of docs/java.md
+# get the starter in both ways too.
 
 use strict;
 use warnings;
 
+use File::Path qw(make_path);
 use OutboxDist;
+use OutboxDocs;
 use OutboxJava;
 use OutboxNode qw(checkout);
 use OutboxTest;
@@ -34,7 +37,7 @@ sub start_afresh
 {
 	my @downloaded = grep { !m{/pgoutbox$} } glob("'$ENV{OUTBOX_MAVEN_REPOSITORY}/*'");
 
-	system_or_bail(qw(rm -rf), "$work/repository", "$work/shop");
+	system_or_bail(qw(rm -rf), "$work/repository", "$work/shop", "$work/guide");
 	system_or_bail('mkdir', "$work/repository");
 	system_or_bail(qw(ln -s), @downloaded, "$work/repository");
 	system_or_bail(qw(cp -R), java_library() . '/t/project', "$work/shop");
@@ -51,6 +54,31 @@ sub check_project
 	check_commands('shop', "java $launch '@{[ jdbc_url($node, 'postgres') ]}'", '... its program ends by itself');
 	is($node->safe_psql('postgres', "SELECT payload FROM outbox.events WHERE aggregate_id = '$order'"), '9951',
 		'... and has handled a message');
+	return;
+}
+
+sub first_in_guide
+{
+	my ($language) = @_;
+	my ($block) = grep { $_->{language} eq $language } blocks('docs/java.md');
+
+	return $block->{text};
+}
+
+# Without its worker, the guide's program ends by itself. manual.pl runs it with the worker.
+sub check_guide
+{
+	my ($install) = @_;
+	local $ENV{SPRING_DATASOURCE_URL} = jdbc_url($node, 'postgres');
+	local $ENV{OUTBOX_WORKERS_ENABLED} = 'false';
+	my $events = q{SELECT count(*) FROM outbox.events WHERE aggregate_id = '42' AND payload = '{"cents": 9950}'};
+	my $before = $node->safe_psql('postgres', $events);
+
+	make_path("$work/guide/src/main/java/shop");
+	append_to_file("$work/guide/pom.xml", first_in_guide('xml'));
+	append_to_file("$work/guide/src/main/java/shop/Shop.java", first_in_guide('java'));
+	check_commands('guide', "$install\n$maven spring-boot:run", "... the guide's project runs with the starter");
+	is($node->safe_psql('postgres', $events), $before + 1, '... and has enqueued its event');
 	return;
 }
 
@@ -74,10 +102,19 @@ foreach my $artifact (@artifacts)
 }
 check_project(1, '--module-path target/classes:target/dependency --module shop/shop.Main');
 
+my $starter = "pg-outbox-spring-boot-starter/$version/pg-outbox-spring-boot-starter-$version.jar";
+my (undef, $module) = run_java(qw(jar --describe-module --file), "$work/shop/pg-outbox-java/pgoutbox/$starter");
+
+like($module, qr/^pgoutbox\.spring\@\Q$version\E automatic$/m, "... the starter's module is pgoutbox.spring");
+# The archive is built already.
+check_guide(first_in_guide('sh') =~ s{^.*scripts/dist java\n}{}mr);
+
 start_afresh();
-check_commands('.', "git clone --quiet file://$work/outbox clone; $maven -f clone/clients/java -pl core -am install",
-	'a clone installs the core');
+check_commands('.',
+	"git clone --quiet file://$work/outbox clone; $maven -f clone/clients/java -pl spring-boot-starter -am install",
+	'a clone installs the core and the starter');
 check_project(2, q{-cp 'target/classes:target/dependency/*' shop.Main});
+check_guide('');
 
 check_no_crash($node);
 done_testing();
