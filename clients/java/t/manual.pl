@@ -1,6 +1,6 @@
-# The program of docs/java.md leads to a handled event, as printed, outside the checkout. The page's other blocks
-# compile beside it, and its test passes without NATS. The jars are those of the example, whose POM has the same
-# dependencies as the page's.
+# The program of docs/java.md leads to a handled event, as printed, outside the checkout, and with the page's hook.
+# The other blocks compile beside it, and the page's test passes without NATS. The jars are those of the example, whose
+# POM has the same dependencies as the page's. packages.pl builds the program with the page's own POM.
 
 use strict;
 use warnings;
@@ -25,10 +25,8 @@ my ($program, @fragments) = map { $_->{text} } grep { $_->{language} eq 'java' }
 my $class_path = "$project/classes:" . java_library() . '/examples/target/lib/*';
 my @java = (qw(java -XX:TieredStopAtLevel=1 -cp), $class_path);
 
-my $imports = join('', map { "import $_;\n" } 'static org.assertj.core.api.Assertions.assertThat', qw(
-  java.time.* java.util.* org.junit.jupiter.api.Test pgoutbox.* pgoutbox.spring.* pgoutbox.spring.test.*
-  org.springframework.beans.factory.annotation.Autowired org.springframework.context.annotation.*
-  org.springframework.boot.data.jpa.test.autoconfigure.DataJpaTest org.springframework.jdbc.core.simple.JdbcClient));
+my $imports = join('', map { "import $_;\n" } qw(java.time.* java.util.* pgoutbox.* pgoutbox.spring.*
+  org.springframework.context.annotation.* org.springframework.jdbc.core.simple.JdbcClient));
 
 sub printed
 {
@@ -54,10 +52,12 @@ sub check_pom
 sub compile
 {
 	my ($test) = grep { /^class ShopTest/m } @fragments;
-	my @members = map { /\A@/ ? $_ : "void statements() {\n$_}\n" } grep { $_ ne $test } @fragments;
+	my ($hook) = grep { /^Hook tenant/m } @fragments;
+	my @members = map { /\A@/ ? $_ : "void statements() {\n$_}\n" } grep { $_ ne $test && $_ ne $hook } @fragments;
 
 	append_to_file("$project/Shop.java", $program);
-	append_to_file("$project/ShopTest.java", "package shop;\n$imports$test");
+	append_to_file("$project/ShopTest.java", $test);
+	append_to_file("$project/Hooks.java", "package shop;\n$imports\@Configuration\nclass Hooks {\n$hook}\n");
 	append_to_file("$project/Blocks.java",
 		"package shop;\n${imports}class Blocks {\nOutboxTemplate outbox;\nInvoices invoices;\n@members}\n");
 	my ($ok, $output) =
@@ -72,6 +72,9 @@ sub check_program
 	my $running = IPC::Run::start([ @java, 'shop.Shop' ], '<', \'', '>', \$output, '2>&1');
 
 	ok(wait_for_query($node, 'app', 'SELECT count(*) > 0 FROM invoice'), 'the program handles its event');
+	sql(q{SELECT outbox.enqueue('order', '44', 'placed', '{"cents": 1}', headers => '{"tenant": "acme"}')});
+	ok(wait_for_query($node, 'app', q{SELECT count(*) > 0 FROM invoice WHERE order_id = '44'}),
+		'... and one of a tenant');
 	$running->signal('TERM');
 	$running->finish;
 	like($output, qr/^billing order 42$/m, '... and prints what the page says');
@@ -91,13 +94,15 @@ check_pom();
 $node->safe_psql('postgres', printed(qr/CREATE ROLE/));
 use_node($node, 'app');
 sql(printed(qr/subscribe_queue/));
+sql(q{ALTER TABLE invoice ADD tenant text DEFAULT current_setting('app.tenant', true)});
 make_path("$project/classes");
 append_to_file("$project/classes/application.properties", printed(qr/spring\.datasource\.url/));
 
 compile();
 check_program();
 check_test();
-is(sql('SELECT order_id, cents FROM invoice'), '42|9950', "only the program's invoice remains");
+is(sql('SELECT order_id, cents, tenant FROM invoice ORDER BY 1'), "42|9950|\n44|1|acme",
+	"only the program's invoices remain, each with the tenant of its event");
 
 my $tested = slurp_file(java_library() . '/spring-tests/common/src/main/resources/application.properties');
 like($tested, qr/\Q${\ printed(qr{probes\.enabled}) }\E/, "the starter's tests have the page's probes");
