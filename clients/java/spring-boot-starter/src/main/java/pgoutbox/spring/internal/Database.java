@@ -143,7 +143,7 @@ public final class Database implements TransactionExecutionListener {
         }
         Attempt attempt = open.attempt();
         if (attempt != null) {
-            open.flushEntities();
+            open.status().flush();
             attempt.allowCommit();
         } else if (open.hasEnqueued() && isAborted()) {
             // Spring takes this exception to mean that the rollback has happened.

@@ -127,6 +127,6 @@ record HandlerMethod(String beanName, Object bean, Class<?> type, Method method,
             ReflectionUtils.rethrowException(e.getTargetException());
         }
         // The hooks surround the flush, because it is the handler's work and can read their context.
-        database.requireTransaction().flushEntities();
+        database.requireTransaction().status().flush();
     }
 }
