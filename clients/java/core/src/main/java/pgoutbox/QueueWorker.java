@@ -51,13 +51,14 @@ public final class QueueWorker implements AutoCloseable {
      * Starts the worker's threads, unless they run, and returns at once. They keep the JVM alive until {@link #stop}.
      * The worker outlasts all troubles, such as a database that is down, and logs them.
      *
-     * @throws IllegalStateException if this process runs the queue with other handlers
+     * @throws IllegalStateException if this process runs the queue with other handlers, or if this is the first start
+     *     and the default {@linkplain Builder#concurrency concurrency} would fill the pool
      */
     public synchronized void start() {
         Worker last = running;
         if (last == null || last.isStopping()) {
             stop();
-            running = Worker.start(config);
+            running = Worker.start(config, last == null);
         }
     }
 

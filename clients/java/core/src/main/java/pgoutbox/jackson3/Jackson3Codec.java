@@ -21,9 +21,8 @@ import tools.jackson.databind.exc.InvalidDefinitionException;
 /**
  * Writes and reads payloads with the application's mapper of Jackson 3, and changes nothing in it.
  *
- * <p>It is stricter than the mapper. It refuses NaN, an object whose properties Jackson cannot see, a null for a
- * primitive, and a fraction for an integer. A fraction without a declared type is read as a {@code BigDecimal}, so that
- * it keeps its digits.
+ * <p>It is stricter than the mapper. It refuses NaN, an object whose properties Jackson cannot see, and a fraction for
+ * an integer. A fraction without a declared type is read as a {@code BigDecimal}, so that it keeps its digits.
  */
 public final class Jackson3Codec implements JsonCodec {
     private final ObjectMapper mapper;
@@ -64,7 +63,6 @@ public final class Jackson3Codec implements JsonCodec {
         return mapper.readerFor(mapper.constructType(type))
                 .with(DeserializationFeature.USE_BIG_DECIMAL_FOR_FLOATS)
                 .with(DeserializationFeature.FAIL_ON_TRAILING_TOKENS)
-                .with(DeserializationFeature.FAIL_ON_NULL_FOR_PRIMITIVES)
                 .without(DeserializationFeature.ACCEPT_FLOAT_AS_INT);
     }
 

@@ -13,7 +13,7 @@ import pgoutbox.spring.internal.Database;
  * <p>Each call flushes JPA first, so that all writers lock their rows before the event's aggregate. It throws a
  * {@link pgoutbox.RefusedException} without an open transaction of its database, and a
  * {@link org.springframework.dao.DataAccessException} for an error of the database. That error aborts the transaction:
- * if the caller catches it and does not roll back to a savepoint, the commit throws.
+ * if the caller catches it, the commit throws.
  */
 public class OutboxTemplate {
     private final Outbox outbox;

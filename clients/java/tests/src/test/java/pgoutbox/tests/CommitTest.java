@@ -6,12 +6,14 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import java.io.IOException;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
 import java.util.function.Function;
 import java.util.stream.IntStream;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
+import org.postgresql.PGConnection;
 import pgoutbox.Hook;
 import pgoutbox.Outbox;
 import pgoutbox.QueueWorker;
@@ -110,6 +112,17 @@ class CommitTest extends Fixture {
                 (connection, event) -> assertThatThrownBy(() -> ask(connection, "SELECT 1 / 0"))
                         .isInstanceOf(SQLException.class));
         assertFirstAttemptFailed("caught an SQL error");
+    }
+
+    @Test
+    void aFrameworkCannotCommitBehindAnOpenCopy() throws Exception {
+        handleOnce(
+                worker().timeout(Duration.ofSeconds(20)).transactions(committing(() -> complaints.add("called"))),
+                (connection, event) -> connection
+                        .unwrap(PGConnection.class)
+                        .getCopyAPI()
+                        .copyIn("COPY effects (queue, name) FROM STDIN"));
+        assertFirstAttemptFailed("its COPY");
     }
 
     @Test

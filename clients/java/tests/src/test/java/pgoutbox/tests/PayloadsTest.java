@@ -31,7 +31,7 @@ import pgoutbox.jackson3.Jackson3Codec;
 import tools.jackson.core.type.TypeReference;
 import tools.jackson.databind.json.JsonMapper;
 
-/** The mappers are as lenient as an application can make them. */
+/** The mappers skip unknown properties, as those of Spring Boot do. */
 class PayloadsTest {
     record Placed(long cents, BigDecimal rate, Instant at, List<String> items) {}
 
@@ -63,9 +63,7 @@ class PayloadsTest {
                 .registerModule(new JavaTimeModule())
                 .disable(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES)
                 .disable(SerializationFeature.FAIL_ON_EMPTY_BEANS);
-        JsonMapper three = JsonMapper.builder()
-                .disable(tools.jackson.databind.DeserializationFeature.FAIL_ON_NULL_FOR_PRIMITIVES)
-                .build();
+        JsonMapper three = new JsonMapper();
         return Stream.of(new Payloads(new Jackson2Codec(two)), new Payloads(new Jackson3Codec(three)));
     }
 
@@ -103,6 +101,7 @@ class PayloadsTest {
     void otherNamesAndGenericTypesAreRead(Payloads payloads) {
         assertThat(read(payloads, "{\"price\": 5, \"new\": 1}", Renamed.class)).isEqualTo(new Renamed(5));
         assertThat(read(payloads, "{\"price\": 0}", Renamed.class)).isEqualTo(new Renamed(0));
+        assertThat(read(payloads, "{\"rate\": 1}", Placed.class)).isEqualTo(new Placed(0, BigDecimal.ONE, null, null));
         assertThat(read(payloads, "{\"new\": 1}", Ping.class)).isEqualTo(new Ping());
         assertThat(read(payloads, "[{\"price\": 5}]", new TypeReference<List<Renamed>>() {}.getType()))
                 .isEqualTo(List.of(new Renamed(5)));

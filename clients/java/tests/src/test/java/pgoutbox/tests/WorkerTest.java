@@ -60,9 +60,12 @@ class WorkerTest extends Fixture {
 
     @Test
     void workersThatWouldFillTheirPoolByDefaultAreRefused() {
-        start(worker().on(RUN, writing));
-        assertThatThrownBy(() -> start(worker().on(RUN, writing))).hasMessageContaining("concurrency()");
+        QueueWorker first = start(worker().on(RUN, writing));
+        assertThatThrownBy(() -> start(worker().on(RUN, writing))).hasMessageContaining("set its concurrency");
         assertThat(start(worker().concurrency(2).on(RUN, writing)).isAlive()).isTrue();
+        first.stop();
+        first.start();
+        assertThat(first.isAlive()).isTrue();
     }
 
     @Test

@@ -132,6 +132,9 @@ public final class Link {
      * waiting, and an interrupt ends that wait. In a transaction, this call sends and reads nothing.
      */
     public boolean isCopying() {
+        if (driver.getTransactionState() == TransactionState.IDLE) {
+            return false;
+        }
         Thread.currentThread().interrupt();
         try {
             driver.getQueryExecutor().processNotifies();
@@ -150,7 +153,7 @@ public final class Link {
 
     /** Rolls back, and returns whether the connection can be used again. A read-only session is ended. */
     public boolean recover(Duration patience, boolean isReadOnly) {
-        if (isEvicted()) {
+        if (isEvicted() || isCopying()) {
             return false;
         }
         try {

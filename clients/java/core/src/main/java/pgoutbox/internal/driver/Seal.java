@@ -110,6 +110,11 @@ public final class Seal {
         isExposed = true;
     }
 
+    /** Returns whether the handler has had the bare connection. */
+    public synchronized boolean isExposed() {
+        return isExposed;
+    }
+
     synchronized boolean isOver() {
         return isOver;
     }

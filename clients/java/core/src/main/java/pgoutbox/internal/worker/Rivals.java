@@ -9,9 +9,9 @@ final class Rivals {
 
     private Rivals() {}
 
-    static synchronized void enter(Config config) {
+    static synchronized void enter(Config config, boolean isFirstStart) {
         requireSameHandlers(config);
-        if (!config.isConcurrencyChosen()) {
+        if (isFirstStart && !config.isConcurrencyChosen()) {
             requireSpareConnection(config);
         }
         RUNNING.add(config);
@@ -39,7 +39,7 @@ final class Rivals {
                 .sum();
         if (taken > 0 && taken + config.concurrency() >= config.pool().size()) {
             throw new IllegalStateException("with the queue \"" + config.queue() + "\", handlers could take all "
-                    + config.pool().size() + " connections of the pool: set concurrency(), or enlarge the pool");
+                    + config.pool().size() + " connections of the pool: set its concurrency, or enlarge the pool");
         }
     }
 

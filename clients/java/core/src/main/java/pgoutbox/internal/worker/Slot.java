@@ -8,7 +8,6 @@ import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.event.Level;
-import pgoutbox.RefusedException;
 import pgoutbox.internal.core.Sql;
 import pgoutbox.internal.core.SqlStates;
 import pgoutbox.internal.core.Verdict;
@@ -182,9 +181,6 @@ final class Slot {
         Throwable error = attempt.collect();
         if (mayBeInUse(attempt, ending) || attempt.interruption() == Interruption.LOST) {
             discard(attempt);
-        } else if (ending.isExposed() && used.isCopying()) {
-            discard(attempt);
-            error = error != null ? error : new RefusedException("the handler has returned without ending its COPY");
         }
         SlotAttempt next = null;
         if (ending.hasCommitted()) {

@@ -115,6 +115,9 @@ final class SlotAttempt {
                     "the handler has caught an SQL error: throw it, or use a savepoint",
                     SqlStates.IN_FAILED_TRANSACTION);
         }
+        if (seal.isExposed() && link.isCopying()) {
+            throw new SQLException("the handler has returned without ending its COPY");
+        }
         if (link.isEvicted()) {
             throw new SQLException("the handler has caught an error at which the pool closes its connection");
         }

@@ -53,8 +53,8 @@ public final class Worker {
         this.control = new Control(this);
     }
 
-    public static Worker start(Config config) {
-        Rivals.enter(config);
+    public static Worker start(Config config, boolean isFirstStart) {
+        Rivals.enter(config, isFirstStart);
         Worker worker = new Worker(config);
         worker.log.write(Level.INFO, "the worker has started, with a concurrency of " + config.concurrency(), null);
         for (int i = 1; i <= config.concurrency(); i++) {

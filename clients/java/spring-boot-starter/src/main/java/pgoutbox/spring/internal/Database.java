@@ -166,7 +166,7 @@ public final class Database implements TransactionExecutionListener {
 
     private static UnexpectedRollbackException aborted() {
         return new UnexpectedRollbackException("the transaction and its events are rolled back, because an error of"
-                + " the database was caught; let that error through, or roll back to a savepoint after it");
+                + " the database was caught; let that error through, or use acceptingDuplicate() for a duplicate id");
     }
 
     private void rollBack() {

@@ -21,6 +21,9 @@ final class Jpa {
                     "org.springframework.orm.jpa.JpaTransactionManager", "jakarta.persistence.EntityManager")
             .allMatch(name -> ClassUtils.isPresent(name, Jpa.class.getClassLoader()));
 
+    private static final boolean HAS_HIBERNATE =
+            ClassUtils.isPresent("org.hibernate.Transaction", Jpa.class.getClassLoader());
+
     private Jpa() {}
 
     static @Nullable DataSource dataSourceOf(PlatformTransactionManager manager) {
@@ -48,7 +51,7 @@ final class Jpa {
 
     /** If the manager is one of JPA, runs a check between the last flush of this thread's transaction and its commit. */
     static void afterLastFlush(PlatformTransactionManager manager, Runnable check) {
-        if (manager instanceof JpaTransactionManager jpa) {
+        if (HAS_HIBERNATE && manager instanceof JpaTransactionManager jpa) {
             BeforeCompletion.register(entityManagerOf(jpa), check);
         }
     }
