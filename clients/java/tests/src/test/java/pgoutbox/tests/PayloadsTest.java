@@ -101,7 +101,6 @@ class PayloadsTest {
     void otherNamesAndGenericTypesAreRead(Payloads payloads) {
         assertThat(read(payloads, "{\"price\": 5, \"new\": 1}", Renamed.class)).isEqualTo(new Renamed(5));
         assertThat(read(payloads, "{\"price\": 0}", Renamed.class)).isEqualTo(new Renamed(0));
-        assertThat(read(payloads, "{\"rate\": 1}", Placed.class)).isEqualTo(new Placed(0, BigDecimal.ONE, null, null));
         assertThat(read(payloads, "{\"new\": 1}", Ping.class)).isEqualTo(new Ping());
         assertThat(read(payloads, "[{\"price\": 5}]", new TypeReference<List<Renamed>>() {}.getType()))
                 .isEqualTo(List.of(new Renamed(5)));
@@ -150,6 +149,12 @@ class PayloadsTest {
         assertThatThrownBy(() -> payloads.checkReadable(Runnable.class)).isInstanceOf(PayloadException.class);
         List.of(Placed.class, String.class, Instant.class, UUID.class, List.class, int.class)
                 .forEach(payloads::checkReadable);
+    }
+
+    @Test
+    void jackson2StillReadsARecordThatLacksAPrimitive() {
+        Payloads payloads = new Payloads(new Jackson2Codec(new ObjectMapper().registerModule(new JavaTimeModule())));
+        assertThat(read(payloads, "{\"rate\": 1}", Placed.class)).isEqualTo(new Placed(0, BigDecimal.ONE, null, null));
     }
 
     @Test
