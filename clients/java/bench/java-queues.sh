@@ -94,7 +94,7 @@ spring_rate() {
 	record "${2:-$1}" "$("${JAVA_BENCH[@]}" pgoutbox.bench.SpringShop "--spring.profiles.active=$1" "${options[@]}" \
 		"--spring.datasource.url=$(jdbc_url)" --spring.datasource.hikari.maximum-pool-size=20 \
 		--spring.main.banner-mode=off "--events=$events" "--payload=${JSON_PAYLOAD/263.00/0}")"
-	[ "$(sql -c 'SELECT count(*), count(DISTINCT n) FROM effects')" = "$((2 * events))|$((2 * events))" ] ||
+	[ "$(sql -c 'SELECT count(*), count(DISTINCT n) FROM effects')" = "$events|$events" ] ||
 		die "$1 has wrong effects"
 }
 
@@ -110,7 +110,7 @@ batch_heap() {
 }
 
 run_java_queues() {
-	short_backlog=$(pick 2000 20000 60000)
+	short_backlog=$(pick 4000 80000 160000)
 	long_backlog=$(pick 10000 100000 300000)
 	memory_backlog=$(pick 5000 20000 100000)
 	quietly env -C "$JAVA_LIBRARY" mvn --batch-mode -Ptap,bench -DskipTests --projects bench --also-make package
@@ -147,7 +147,8 @@ report_java_queues() {
 
 		Events have about 256 bytes of JSON. Each handler has a typed payload, and inserts one row for each event.
 		A batch of 100 does that in one statement. Each process has a pool of 20 connections, and ours runs $CONCURRENCY handlers at once.
-		The first half of each run warms the JVM, and is not counted. The rates without Spring begin with a filled queue.
+		The first $((short_backlog / 2)) single messages warm the JVM, and are not counted. For batches, it is half of the run, and with Spring three quarters.
+		The rates without Spring begin with a filled queue.
 		All run on Java $(java_version). Each of our attempts has a new thread, which from Java 21 can be a virtual one.
 
 		db-scheduler $(version_in_pom db-scheduler) uses \`pollUsingLockAndFetch(0.5, 4.0)\`, and removes each task in the transaction of its effect.

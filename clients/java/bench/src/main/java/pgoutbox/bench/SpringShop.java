@@ -24,7 +24,7 @@ import pgoutbox.spring.OutboxTemplate;
 import tools.jackson.databind.json.JsonMapper;
 
 /**
- * Publishes {@code --events} with {@code --payload}, twice, and prints the rate of the second time, up to the last
+ * Publishes {@code --events} with {@code --payload}, and prints the rate of their last quarter, up to the last
  * listener's commit. The profile {@code starter}, {@code modulith} or {@code bare} chooses their way.
  */
 @SpringBootApplication
@@ -78,11 +78,12 @@ public class SpringShop {
     public static void main(String[] arguments) throws InterruptedException {
         try (var app = SpringApplication.run(SpringShop.class, arguments)) {
             int events = app.getEnvironment().getRequiredProperty("events", Integer.class);
+            int counted = events / 4;
 
-            send(app, 0, events);
+            send(app, 0, events - counted);
             long start = System.nanoTime();
-            send(app, events, 2 * events);
-            System.out.println(Math.round(events * 1e9 / (System.nanoTime() - start)));
+            send(app, events - counted, events);
+            System.out.println(Math.round(counted * 1e9 / (System.nanoTime() - start)));
         }
     }
 
