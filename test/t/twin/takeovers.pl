@@ -177,11 +177,16 @@ sub alarm_after_restore
 		bridge_to($node, $db, $node);
 		wait_bridge($node, $db, q{state = 'waiting'}) or die 'no spare';
 	}
+
+	# The last release raises the alarm too if its spare has seen a receipt that is newer than the dump.
+	my $blocker = $node->background_psql('shop');
+	$blocker->query_safe('BEGIN; LOCK outbox.source_version IN EXCLUSIVE MODE');
 	system_or_bail('pg_dump', '-Fc', '--no-sync', '-f', $dump, '-d', source_conninfo($node, 'owner'));
 	system_or_bail('pg_restore', '--exit-on-error', '-d', source_conninfo($node, 'owner', $restored), $dump);
 	source_sql($node, 'owner', q{SELECT outbox.source_confirm('OUTBOX');
 		UPDATE outbox.source_receipt SET at = at - interval '1 min'}, $restored);
 	$node->safe_psql($db, sprintf(q{SELECT outbox.bridge('%s')}, source_conninfo($node, 'sidecar', $restored)));
+	$blocker->quit;
 	wait_bridge($node, $db, q{state = 'active'}) or die 'no takeover';
 	my $answer = $node->safe_psql($db, q{SELECT count(*) FROM outbox.health() WHERE reason = 'source_rewound'});
 
