@@ -147,7 +147,7 @@ report_java_queues() {
 
 		Events have about 256 bytes of JSON. Each handler has a typed payload, and inserts one row for each event.
 		A batch of 100 does that in one statement. Each process has a pool of 20 connections, and ours runs $CONCURRENCY handlers at once.
-		The first $((short_backlog / 2)) single messages warm the JVM, and are not counted. For batches, it is half of the run, and with Spring three quarters.
+		The first $((short_backlog / 2)) single messages warm the JVM, and are not counted. Nor is the first half of a run with batches, or the first three quarters with Spring.
 		The rates without Spring begin with a filled queue.
 		All run on Java $(java_version). Each of our attempts has a new thread, which from Java 21 can be a virtual one.
 

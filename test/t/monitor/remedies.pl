@@ -112,11 +112,15 @@ foreach my $case ([ skip => 'dead_letters' ], [ block => 'aggregates_blocked' ],
 	$node->restart;
 	my $id = as_app("SELECT outbox.enqueue_text('order', '$policy', 'placed', repeat('x', 9000))");
 	await($reason, 1);
-
-	# The cause stays, so the relay can park the event again before the remedy's last statement redrives what is parked.
-	my $redriven = $policy eq 'park' ? qr/1(?:\n1)?/ : qr/1/;
-	like(follow_remedy(remedy($reason), qr/^(?!.*discard)/), qr/$id.*\n$redriven$/,
+	like(follow_remedy(remedy($reason), qr/^(?!.*(?:discard|agg_hash))/), qr/$id.*\n1$/,
 		"$policy: it lists and redrives the event");
+
+	# The cause stays, so the event is parked again.
+	if ($policy eq 'park')
+	{
+		await($reason, 1);
+		is(follow_remedy(remedy($reason), qr/agg_hash/), 1, 'park: its last statement redrives what is parked');
+	}
 	is(cure($reason, qr/discard/), 1, "$policy: or it discards the event");
 }
 

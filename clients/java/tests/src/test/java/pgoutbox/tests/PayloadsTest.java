@@ -152,6 +152,17 @@ class PayloadsTest {
     }
 
     @Test
+    void aJackson3ThatAcceptsMissingPrimitivesStillRefusesWhatFillsNothing() {
+        JsonMapper lenient = JsonMapper.builder()
+                .disable(tools.jackson.databind.DeserializationFeature.FAIL_ON_NULL_FOR_PRIMITIVES)
+                .build();
+        Payloads payloads = new Payloads(new Jackson3Codec(lenient));
+        assertThat(List.of("{}", "{\"total\": 5}"))
+                .allSatisfy(json -> assertThatThrownBy(() -> read(payloads, json, Placed.class))
+                        .hasRootCauseMessage("it has none of that type's properties"));
+    }
+
+    @Test
     void jackson2StillReadsARecordThatLacksAPrimitive() {
         Payloads payloads = new Payloads(new Jackson2Codec(new ObjectMapper().registerModule(new JavaTimeModule())));
         assertThat(read(payloads, "{\"rate\": 1}", Placed.class)).isEqualTo(new Placed(0, BigDecimal.ONE, null, null));
