@@ -61,17 +61,26 @@ func placeOrder(ctx context.Context, db *bun.DB, order Placed) (eventID string, 
 	return eventID, err
 }
 
-// newJoiner returns a function that gives a handler's transaction the type bun.Tx, which is a bun.IDB.
-// Only bun can make such a value, so the function copies one that has ended. Its savepoint has the handler's context.
-func newJoiner(ctx context.Context, db *bun.DB) (func(context.Context, *sql.Tx) (bun.Tx, error), error) {
+// A joiner runs work in a savepoint of a handler's transaction. The work gets a bun.IDB, which it cannot end.
+type joiner func(ctx context.Context, tx *sql.Tx, work func(bun.IDB) error) error
+
+// newJoiner copies a bun.Tx that has ended, because only bun can make one. The savepoint gives it the handler's context.
+func newJoiner(ctx context.Context, db *bun.DB) (joiner, error) {
 	ended, err := db.BeginTx(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
-	return func(ctx context.Context, tx *sql.Tx) (bun.Tx, error) {
+	return func(ctx context.Context, tx *sql.Tx, work func(bun.IDB) error) error {
 		joined := ended
 		joined.Tx = tx
-		return joined.BeginTx(ctx, nil)
+		savepoint, err := joined.BeginTx(ctx, nil)
+		if err != nil {
+			return err
+		}
+		if err := work(savepoint); err != nil {
+			return errors.Join(err, savepoint.Rollback())
+		}
+		return savepoint.Commit()
 	}, ended.Rollback()
 }
 
@@ -82,16 +91,14 @@ func makeInvoices(ctx context.Context, db *bun.DB) error {
 	}
 	queue := outbox.NewQueue("invoicing", outboxsql.New(db.DB), outbox.Options{})
 	outbox.OnKind(queue, orderPlaced, func(ctx context.Context, tx *sql.Tx, e outbox.Event[Placed]) error {
-		joined, err := join(ctx, tx) // A query on db would commit by itself.
-		if err != nil {
+		return join(ctx, tx, func(joined bun.IDB) error { // A query on db would commit by itself.
+			invoice := Invoice{OrderID: e.Payload.ID, Total: e.Payload.Total.String()}
+			if _, err := joined.NewInsert().Model(&invoice).Exec(ctx); err != nil {
+				return err
+			}
+			_, err := outboxsql.Enqueue(ctx, tx, invoiceIssued.New(e.AggregateID, Issued{Total: e.Payload.Total}))
 			return err
-		}
-		invoice := Invoice{OrderID: e.Payload.ID, Total: e.Payload.Total.String()}
-		if _, err := joined.NewInsert().Model(&invoice).Exec(ctx); err != nil {
-			return err
-		}
-		_, err = outboxsql.Enqueue(ctx, tx, invoiceIssued.New(e.AggregateID, Issued{Total: e.Payload.Total}))
-		return err
+		})
 	})
 	return queue.Run(ctx)
 }

@@ -64,22 +64,20 @@ func TestANestedRunInTxFailsTheAttemptOnlyIfItsRollbackIsLost(t *testing.T) {
 
 	queue := outbox.NewQueue(fixture.Queue, outboxsql.New(db.DB), outbox.Options{})
 	outbox.OnKind(queue, orderPlaced, func(ctx context.Context, tx *sql.Tx, e outbox.Event[Placed]) error {
-		outer, err := join(ctx, tx)
-		if err != nil {
-			return err
-		}
-		limited, cancel := context.WithCancel(ctx)
-		defer cancel()
-		for total, outcome := range []error{nil, errors.New("a planned failure")} {
-			_ = outer.RunInTx(limited, nil, func(ctx context.Context, inner bun.Tx) error {
-				_, err := inner.NewInsert().Model(&Invoice{OrderID: e.Attempt, Total: strconv.Itoa(total)}).Exec(ctx)
-				if outcome != nil && e.Attempt == 1 {
-					cancel()
-				}
-				return errors.Join(err, outcome)
-			})
-		}
-		return nil
+		return join(ctx, tx, func(outer bun.IDB) error {
+			limited, cancel := context.WithCancel(ctx)
+			defer cancel()
+			for total, outcome := range []error{nil, errors.New("a planned failure")} {
+				_ = outer.RunInTx(limited, nil, func(ctx context.Context, inner bun.Tx) error {
+					_, err := inner.NewInsert().Model(&Invoice{OrderID: e.Attempt, Total: strconv.Itoa(total)}).Exec(ctx)
+					if outcome != nil && e.Attempt == 1 {
+						cancel()
+					}
+					return errors.Join(err, outcome)
+				})
+			}
+			return nil
+		})
 	})
 	shop.Handle(1, queue.Run)
 
@@ -97,17 +95,38 @@ func TestANestedRunInTxHasTheHandlersContext(t *testing.T) {
 	queue := outbox.NewQueue(fixture.Queue, outboxsql.New(db.DB), outbox.Options{})
 	outbox.OnKind(queue, orderPlaced, func(ctx context.Context, tx *sql.Tx, _ outbox.Event[Placed]) error {
 		ctx = context.WithValue(ctx, tenant{}, "7")
-		outer, err := join(ctx, tx)
-		if err != nil {
-			return err
-		}
-		return outer.RunInTx(ctx, nil, func(ctx context.Context, inner bun.Tx) error {
-			total, _ := ctx.Value(tenant{}).(string)
-			_, err := inner.NewInsert().Model(&Invoice{OrderID: 1, Total: "0" + total}).Exec(ctx)
-			return err
+		return join(ctx, tx, func(outer bun.IDB) error {
+			return outer.RunInTx(ctx, nil, func(ctx context.Context, inner bun.Tx) error {
+				total, _ := ctx.Value(tenant{}).(string)
+				_, err := inner.NewInsert().Model(&Invoice{OrderID: 1, Total: "0" + total}).Exec(ctx)
+				return err
+			})
 		})
 	})
 	shop.Handle(1, queue.Run)
 
 	shop.Expect("SELECT total FROM invoices", "7")
+}
+
+func TestAJoinLeavesNoSavepointToAContextThatEnds(t *testing.T) {
+	shop := fixture.New(t)
+	db := open(t, shop)
+	join, err := newJoiner(t.Context(), db)
+	fixture.Check(t, err)
+
+	queue := outbox.NewQueue(fixture.Queue, outboxsql.New(db.DB), outbox.Options{})
+	outbox.OnKind(queue, orderPlaced, func(ctx context.Context, tx *sql.Tx, e outbox.Event[Placed]) error {
+		if e.Attempt == 1 {
+			limited, cancel := context.WithCancel(ctx)
+			defer cancel()
+			ctx = limited
+		}
+		return join(ctx, tx, func(joined bun.IDB) error {
+			_, err := joined.NewInsert().Model(&Invoice{OrderID: e.Attempt, Total: "0"}).Exec(ctx)
+			return err
+		})
+	})
+	shop.Handle(1, queue.Run)
+
+	shop.Expect("SELECT order_id::text FROM invoices", "1")
 }
