@@ -1,8 +1,6 @@
 package pgoutbox.jackson2;
 
 import com.fasterxml.jackson.core.JsonGenerator;
-import com.fasterxml.jackson.core.JsonParser;
-import com.fasterxml.jackson.core.JsonToken;
 import com.fasterxml.jackson.core.util.JsonGeneratorDelegate;
 import com.fasterxml.jackson.databind.DeserializationFeature;
 import com.fasterxml.jackson.databind.ObjectMapper;
@@ -10,7 +8,6 @@ import com.fasterxml.jackson.databind.ObjectReader;
 import com.fasterxml.jackson.databind.ObjectWriter;
 import com.fasterxml.jackson.databind.SerializationFeature;
 import com.fasterxml.jackson.databind.exc.InvalidDefinitionException;
-import com.fasterxml.jackson.databind.exc.MismatchedInputException;
 import java.io.IOException;
 import java.io.StringWriter;
 import java.lang.reflect.Type;
@@ -50,22 +47,7 @@ public final class Jackson2Codec implements JsonCodec {
 
     @Override
     public @Nullable Object read(String json, Type type) throws IOException {
-        ObjectReader reader = readers.computeIfAbsent(type, this::readerOf);
-        try (JsonParser parser = reader.createParser(json)) {
-            try {
-                return reader.with(DeserializationFeature.FAIL_ON_NULL_FOR_PRIMITIVES)
-                        .readValue(parser);
-            } catch (MismatchedInputException e) {
-                if (parser.hasToken(JsonToken.VALUE_NULL)) {
-                    throw new IOException("a property cannot be null: declare it as a wrapper, such as Long", e);
-                }
-                if (!parser.hasToken(JsonToken.END_OBJECT)) {
-                    throw e;
-                }
-            }
-        }
-        // That feature also refuses a record that lacks a primitive, as an event from before that field does.
-        return reader.readValue(json);
+        return readers.computeIfAbsent(type, this::readerOf).readValue(json);
     }
 
     @Override
@@ -80,7 +62,10 @@ public final class Jackson2Codec implements JsonCodec {
     }
 
     private ObjectReader readerOf(Type type) {
-        return mapper.readerFor(mapper.constructType(type))
+        return mapper.copy()
+                .registerModule(OptionalPrimitive.module())
+                .readerFor(mapper.constructType(type))
+                .with(DeserializationFeature.FAIL_ON_NULL_FOR_PRIMITIVES)
                 .with(DeserializationFeature.USE_BIG_DECIMAL_FOR_FLOATS)
                 .with(DeserializationFeature.FAIL_ON_TRAILING_TOKENS)
                 .without(DeserializationFeature.ACCEPT_FLOAT_AS_INT);

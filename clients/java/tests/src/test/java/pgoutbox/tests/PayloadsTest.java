@@ -6,6 +6,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import com.fasterxml.jackson.annotation.JsonAlias;
 import com.fasterxml.jackson.annotation.JsonInclude;
 import com.fasterxml.jackson.annotation.JsonProperty;
+import com.fasterxml.jackson.annotation.JsonUnwrapped;
 import com.fasterxml.jackson.databind.DeserializationFeature;
 import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.SerializationFeature;
@@ -160,6 +161,21 @@ class PayloadsTest {
         assertThat(List.of("{}", "{\"total\": 5}"))
                 .allSatisfy(json -> assertThatThrownBy(() -> read(payloads, json, Placed.class))
                         .hasRootCauseMessage("it has none of that type's properties"));
+    }
+
+    record Line(String sku, int quantity) {}
+
+    record Basket(List<Line> lines, long cents) {}
+
+    record Flat(long id, @JsonUnwrapped Line line) {}
+
+    @ParameterizedTest(name = "codec {index}")
+    @MethodSource("codecs")
+    void aNullFillsNoPrimitiveAtAnyPlace(Payloads payloads) {
+        assertThatThrownBy(() -> read(payloads, "{\"lines\": [{\"sku\": \"a\"}], \"cents\": null}", Basket.class))
+                .isInstanceOf(PayloadException.class);
+        assertThatThrownBy(() -> read(payloads, "{\"id\": 1, \"quantity\": null, \"sku\": \"a\"}", Flat.class))
+                .isInstanceOf(PayloadException.class);
     }
 
     @Test
