@@ -84,6 +84,7 @@ BEGIN
     UPDATE outbox.source_state
     SET id = DEFAULT, had_protocol_1 = false, configured_at = NULL, configuration = NULL, marks = NULL, finding = NULL
     WHERE true;
+    DELETE FROM outbox.source_request q WHERE q.state IN ('waiting', 'queued', 'running', 'stopped');
     -- Its handlers would repeat the original's work, and its sidecar would take the original's NATS consumers.
     UPDATE outbox.subscription SET paused = true WHERE true;
     IF FOUND THEN
@@ -97,5 +98,5 @@ BEGIN
     WHERE r.id = (SELECT max(l.id) FROM outbox.source_receipt l) AND r.claim > 0;
 END $$;
 COMMENT ON FUNCTION outbox.source_detach IS
-'makes a copy a source of its own. It forgets the routes, pauses, streams and `ce-source` of its original, and refuses
-the original''s sidecars. Its events stay, and its queues are paused';
+'makes a copy a source of its own. It forgets the routes, pauses, streams, unfinished requests and `ce-source` of its
+original, and refuses the original''s sidecars. Its events stay, and its queues are paused';

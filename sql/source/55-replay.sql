@@ -135,7 +135,11 @@ LANGUAGE plpgsql AS $$
 DECLARE
     trimmed outbox.source_horizon := (SELECT h FROM outbox.source_horizon h WHERE h.cause = 'trimmed');
 BEGIN
-    IF (trimmed.up_to >= from_time) IS NOT TRUE THEN
+    -- Only a replay that another sidecar has planned for its own log can begin so early.
+    IF EXISTS (SELECT FROM outbox.source_horizon h WHERE h.cause <> 'trimmed' AND h.up_to >= from_time) THEN
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = 'the source has no ce-sequence for the oldest events; start a new replay with a later from_time';
+    ELSIF (trimmed.up_to >= from_time) IS NOT TRUE THEN
         RETURN;
     ELSIF trimmed.position > after OR EXISTS (
         SELECT FROM outbox.source_runs(after, up_to) r

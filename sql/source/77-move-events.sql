@@ -21,7 +21,12 @@ BEGIN
             MESSAGE = 'cannot move to the extension while the source has dead letters',
             DETAIL = format('Dead letters that are not yet published or discarded: %s. '
                             'The events that they block would overtake them.', failures),
-            HINT = 'Redrive or discard them on the sidecar. Stop it again, and repeat the move.';
+            HINT = 'Start a sidecar, and redrive or discard them. Stop it again, and repeat the move.';
+    ELSIF EXISTS (SELECT FROM outbox_kit.source_request q WHERE q.state IN ('waiting', 'queued', 'running')) THEN
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = 'cannot move to the extension while the source has unfinished requests',
+            DETAIL = 'The extension would not carry them out.',
+            HINT = 'Start a sidecar, and wait until outbox.requests shows their end. Stop it, and repeat the move.';
     ELSIF streams <> '{}' AND stream <> ALL (streams) THEN
         RAISE object_not_in_prerequisite_state USING
             MESSAGE = 'cannot move to the extension with another default stream',

@@ -31,7 +31,7 @@ BEGIN
     -- TRUNCATE writes new files, which takes its time, so tables that have never had a row are left out.
     SELECT string_agg('outbox.' || t, ', ') INTO emptied
     FROM unnest('{inbox, inbox_version, backfill_job, source_gap, source_lock, source_event, source_note,
-                  queued_message, queue_room, discarded_message}'::text[]) t
+                  source_request, queued_message, queue_room, discarded_message}'::text[]) t
     WHERE pg_relation_size('outbox.' || t) > 0;
     IF emptied IS NOT NULL THEN
         EXECUTE 'TRUNCATE ' || emptied;

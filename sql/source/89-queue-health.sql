@@ -107,8 +107,8 @@ BEGIN
               UNION ALL SELECT * FROM outbox.source_backlog_findings()) f
         JOIN (VALUES
             ('queue_not_filled', 'critical', 'Queue is not filled',
-             'Start a sidecar. If one runs, look into its outbox.subscriptions for an error, or for a subscription of '
-             'its own that has the same name. If this database is a copy, first detach it and give its sidecar its '
+             'Start a sidecar. If one runs, look into its log for an error, and check that it has no subscription of '
+             'its own with the same name. If this database is a copy, first detach it and give its sidecar its '
              'own NATS account, or the copy may take the original''s messages.'),
             ('subscription_stopped', 'critical', 'Consumer not connected',
              'Check that the sidecar reaches NATS, that the stream exists, and that its NATS user may create '

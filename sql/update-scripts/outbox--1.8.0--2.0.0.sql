@@ -1008,6 +1008,32 @@ COMMENT ON COLUMN outbox.blocked_aggregates.reason IS
 COMMENT ON COLUMN outbox.blocked_aggregates.age IS 'the time since that event was enqueued';
 COMMENT ON COLUMN outbox.blocked_aggregates.depth IS 'the number of later events of the aggregate';
 COMMENT ON COLUMN outbox.blocked_aggregates.error_code IS 'the error code of JetStream, or 0 if the error has none';
+CREATE FUNCTION outbox.check_max_events(max_events bigint) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF max_events < 0 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'max_events must not be negative';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_max_events IS 'part of outbox.redrive() and discard(): refuses a negative limit';
+CREATE OR REPLACE FUNCTION outbox.chosen_dead_letters(
+    event_id uuid, aggregate_type text, aggregate_id text, event_type text,
+    error_code integer, failed_after timestamptz, failed_before timestamptz, max_events bigint)
+RETURNS SETOF bigint LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    PERFORM outbox.check_max_events(max_events);
+    RETURN QUERY
+        SELECT d.position FROM outbox.dead_letters d
+        WHERE (event_id IS NULL OR d.position = (SELECT outbox.position_of(event_id)))
+          AND (aggregate_type IS NULL OR d.aggregate_type = aggregate_type)
+          AND (aggregate_id IS NULL OR d.aggregate_id = aggregate_id)
+          AND (event_type IS NULL OR d.event_type = event_type)
+          AND (error_code IS NULL OR d.error_code = error_code)
+          AND (failed_after IS NULL OR d.failed_at >= failed_after)
+          AND (failed_before IS NULL OR d.failed_at < failed_before)
+        ORDER BY d.position LIMIT max_events;
+END $$;
 CREATE FUNCTION outbox.refuse_overtaken(positions bigint[]) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -1079,6 +1105,70 @@ END $$;
 COMMENT ON FUNCTION outbox.redrive IS
 'sends again the dead letters that match all given arguments, or all dead letters without arguments, and returns their number. They keep their event_id and get new attempts. A parked aggregate is sent as a whole, in order.
 A skipped dead letter arrives after later events. So under the policies block and park, it must be named by its event_id, or the call fails with SQLSTATE 55000';
+CREATE FUNCTION outbox.check_discard(reason text, filters integer) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF coalesce(reason, '') = '' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'a reason must be given', DETAIL = 'It is recorded with the event.';
+    END IF;
+    IF filters = 0 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'no events are named',
+            DETAIL = 'The first argument is the reason. The others select the events to discard.',
+            HINT = CASE WHEN reason ~* '^[0-9a-f-]{36}$'
+                THEN format('To discard that event, run SELECT outbox.discard(''unwanted'', event_id => %L);', reason)
+                ELSE 'Give an event_id, an aggregate, an event type, an error code or a time range.' END;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_discard IS 'part of outbox.discard(): refuses a call without a reason or a filter';
+CREATE OR REPLACE FUNCTION outbox.discard(
+    reason text,
+    event_id uuid DEFAULT NULL, aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL,
+    error_code integer DEFAULT NULL, failed_after timestamptz DEFAULT NULL, failed_before timestamptz DEFAULT NULL,
+    max_events bigint DEFAULT NULL)
+RETURNS bigint LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    positions bigint[];
+    dead bigint;
+    pending bigint := 0;
+BEGIN
+    PERFORM outbox.check_discard(
+        reason, num_nonnulls(event_id, aggregate_type, aggregate_id, event_type, error_code, failed_after,
+                             failed_before));
+    PERFORM outbox.require_lease();
+    positions := ARRAY(SELECT outbox.chosen_dead_letters(event_id, aggregate_type, aggregate_id, event_type, error_code, failed_after, failed_before, max_events));
+    WITH chosen AS MATERIALIZED (
+        SELECT d.position AS pos, d.agg_hash AS agg, d.state AS was
+        FROM outbox.delivery d
+        WHERE d.state IN ('f', 'b', 'p') AND d.position = ANY (positions)
+        ORDER BY d.position FOR UPDATE
+    ), changed AS (
+        UPDATE outbox.delivery d
+        SET state = 'x', next_attempt_at = NULL, discarded_at = pg_catalog.clock_timestamp(), discarded_by = session_user, discard_reason = reason
+        WHERE d.position IN (SELECT pos FROM chosen WHERE was IN ('f', 'p'))
+    ), asked AS (
+        -- The aggregate waits for this one: its relay must know.
+        INSERT INTO outbox.request (kind, agg_hash, position, reason) SELECT 'x', agg, pos, reason FROM chosen WHERE was = 'b'
+        UNION ALL
+        -- The aggregate may have been parked because of this one.
+        SELECT 'x', agg, min(pos), reason FROM chosen WHERE was = 'p' GROUP BY agg
+    )
+    SELECT count(*) INTO dead FROM chosen;
+    IF dead = 0 AND event_id IS NOT NULL THEN
+        INSERT INTO outbox.request (kind, agg_hash, position, reason)
+        SELECT 'x', outbox.aggregate_hash(l.aggregate_type, l.aggregate_id), l.position, reason
+        FROM outbox.log l LEFT JOIN outbox.delivery d ON d.position = l.position
+        WHERE l.position = (SELECT outbox.position_of(event_id)) AND (aggregate_type IS NULL OR l.aggregate_type = aggregate_type)
+          AND (aggregate_id IS NULL OR l.aggregate_id = aggregate_id) AND (event_type IS NULL OR l.event_type = event_type)
+          AND num_nonnulls(error_code, failed_after, failed_before) = 0
+          AND (d.state = 'r' OR d.position IS NULL AND outbox.settled_at(l.position) IS NULL);
+        GET DIAGNOSTICS pending = ROW_COUNT;
+    END IF;
+    IF dead + pending > 0 THEN
+        PERFORM outbox.tell_relays();
+    END IF;
+    RETURN dead + pending;
+END $$;
 INSERT INTO outbox.privileges VALUES ('public', 'SELECT', 'request_id_seq', NULL, '1.2.0');
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{dead_letters, discarded_events, blocked_aggregates}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{redrive, discard}'::name[]);
@@ -1113,7 +1203,7 @@ LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
                   'cause, and run SELECT outbox.redrive(%1$L); to give up its event instead, run '
                   'SELECT outbox.discard(''unwanted'', %1$L);', $1)
         || CASE WHEN $3 THEN format(' SELECT outbox.redrive(event_id) FROM outbox.dead_letters '
-                                    'WHERE agg_hash = %s AND state = ''parked'' LIMIT 1;', $2)
+                                    'WHERE agg_hash = %s AND state = ''parked'' AND event_id <> %L LIMIT 1;', $2, $1)
                 ELSE '' END
 $$;
 COMMENT ON FUNCTION outbox.unblocking_advice IS 'part of outbox.health(): the commands that free a blocked aggregate';
@@ -1208,6 +1298,29 @@ COMMENT ON COLUMN outbox.pauses.subject IS 'the filter of the paused subjects; n
 COMMENT ON COLUMN outbox.pauses.reason IS 'as given to outbox.pause()';
 COMMENT ON COLUMN outbox.pauses.paused_by IS 'the session user who called outbox.pause()';
 COMMENT ON COLUMN outbox.pauses.paused_at IS 'when the pause began';
+CREATE FUNCTION outbox.check_pause(subject text) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF subject = '' OR subject ~ '[[:space:]]' OR subject ~ E'(^|\\.)(\\.|$)' OR subject ~ '>.'
+        OR subject ~ '[^.][*>]' OR subject ~ '[*][^.]' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a subject', subject),
+            DETAIL = 'Tokens are separated by dots; "*" stands for one token, ">" as the last one for all that follow.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_pause IS 'part of outbox.pause(): refuses an invalid subject filter';
+CREATE OR REPLACE FUNCTION outbox.pause(aggregate_type text DEFAULT NULL, subject text DEFAULT NULL, reason text DEFAULT NULL)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    PERFORM outbox.check_pause(subject), outbox.check_filter(subject), outbox.require_lease(is_deferrable => true);
+    INSERT INTO outbox.pauses (aggregate_type, subject, reason) VALUES (aggregate_type, subject, reason)
+    ON CONFLICT DO NOTHING;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.tell_relays();
+    RETURN true;
+END $$;
 CALL outbox.declare_reason('paused', 'warning', found_by => 'outbox.pause_findings',
     section => 'Paused', meaning => 'outbox.pause() is in effect',
     remedy => 'SELECT outbox.resume();');
@@ -1810,9 +1923,137 @@ END $$;
 -- ---- sql/install/replay/replay.sql
 
 CALL outbox.fix_settings('outbox.replay_query');
+CREATE FUNCTION outbox.check_replay_texts(VARIADIC texts text[]) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF '' = ANY (texts) THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'an argument of a replay must not be empty',
+            HINT = 'Leave it out, or give null.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_replay_texts IS 'part of outbox.replay(): refuses an empty argument';
+CREATE FUNCTION outbox.check_replay_arguments(
+    subject text, event_type text, aggregate_type text, aggregate_id text, from_time timestamptz, to_time timestamptz,
+    from_position bigint, to_position bigint, target_stream text, target_prefix text, rate integer)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM outbox.check_replay_texts(subject, event_type, aggregate_type, aggregate_id, target_stream, target_prefix);
+    IF from_time > to_time THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'the time range of a replay ends before it begins',
+            DETAIL = format('It goes from %s to %s.', from_time, to_time);
+    END IF;
+    IF from_position > to_position THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'the position range of a replay ends before it begins',
+            DETAIL = format('It goes from %s to %s.', from_position, to_position);
+    END IF;
+    IF aggregate_id IS NOT NULL AND aggregate_type IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'aggregate_id needs aggregate_type',
+            DETAIL = 'Ids are unique within a type only.';
+    END IF;
+    IF subject !~ E'^(\\*|[^\\s.*>]+)(\\.(\\*|[^\\s.*>]+))*(\\.>)?$' AND subject <> '>' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('subject "%s" is not a valid pattern', subject),
+            DETAIL = 'Tokens between dots are text without blanks, or "*"; the last one may be ">".';
+    END IF;
+    IF target_prefix !~ E'^[^\\s.*>$]+(\\.[^\\s.*>]+)*$' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('target_prefix "%s" is not the beginning of a subject', target_prefix),
+            DETAIL = 'It consists of tokens without blanks and wildcards, with dots between them and none at the end.';
+    END IF;
+    IF target_stream !~ '^[!-~]{1,255}$' OR target_stream ~ E'[.*>/\\\\]' THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not the name of a stream', target_stream);
+    END IF;
+    IF rate < 1 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'rate must be at least 1 message per second', HINT = 'Leave it out for no limit.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_replay_arguments IS
+'part of outbox.replay(): refuses a filter, a target or a rate that makes no sense';
+CREATE OR REPLACE FUNCTION outbox.check_replay(job outbox.replay_job, caller oid) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM outbox.check_replay_texts(job.target_url, job.source_text), outbox.check_replay_arguments(
+        job.subject, job.event_type, job.aggregate_type, job.aggregate_id, job.from_time, job.to_time,
+        job.from_position, job.to_position, job.target_stream, job.target_prefix, job.rate);
+    IF job.target_url IS NOT NULL AND NOT outbox.is_nats_url(job.target_url) THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'target_url is not a list of NATS URLs',
+            HINT = 'Separate them with commas. Example: nats://nats.example.com:4222';
+    END IF;
+    IF job.source = 'clickhouse' AND NOT outbox.is_clickhouse_url(job.source_text) THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'clickhouse is not the URL of a ClickHouse table',
+            HINT = 'Example: https://clickhouse.example.com:8443/database/table';
+    END IF;
+    -- What reads files, calls other servers or runs SQL does so with the server's rights.
+    IF (job.source <> 'log' OR job.target_url IS NOT NULL) AND NOT (SELECT r.rolsuper FROM pg_roles r WHERE r.oid = caller) THEN
+        RAISE insufficient_privilege USING MESSAGE = 'only a superuser may replay from a query, files or another server, or to another server';
+    END IF;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.positions_between(INOUT from_position bigint, INOUT to_position bigint, from_time timestamptz, to_time timestamptz)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    lo bigint;
+    hi bigint;
+BEGIN
+    -- Numbers that are drawn and not visible yet are no part of it.
+    SELECT least(to_position, coalesce(max(l.position), 0)) INTO to_position FROM outbox.log l;
+    IF from_time > '-infinity' OR to_time < 'infinity' THEN
+        SELECT min(p), max(p) INTO lo, hi
+        FROM (SELECT l.position AS p FROM outbox.log l WHERE l.created_at BETWEEN from_time AND to_time OFFSET 0) found;
+        from_position := greatest(from_position, lo);
+        to_position := least(to_position, hi);
+        IF lo IS NULL THEN
+            to_position := from_position - 1;
+        END IF;
+    END IF;
+END $$;
 COMMENT ON COLUMN outbox.sent_payloads.position IS 'the position of the event';
 COMMENT ON COLUMN outbox.sent_payloads.kind IS 'j for JSON, t for text, x for bytes';
 COMMENT ON COLUMN outbox.sent_payloads.bytes IS 'JSON is in UTF-8, and a text is in the encoding of the database';
+CREATE FUNCTION outbox.new_replay(
+    batch_id uuid, requested_by name, subject text, event_type text, aggregate_type text, aggregate_id text,
+    from_time timestamptz, to_time timestamptz, from_position bigint, to_position bigint, target_stream text,
+    target_prefix text, rate integer, OUT job outbox.replay_job)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    SELECT batch_id, requested_by, clock_timestamp(), 'log', 'queued'
+    INTO job.batch_id, job.requested_by, job.requested_at, job.source, job.state;
+    SELECT subject, event_type, aggregate_type, aggregate_id, target_stream, target_prefix, rate
+    INTO job.subject, job.event_type, job.aggregate_type, job.aggregate_id, job.target_stream, job.target_prefix,
+         job.rate;
+    job.from_time := coalesce(from_time, '-infinity');
+    job.to_time := coalesce(to_time, 'infinity');
+    job.from_position := coalesce(from_position, 1);
+    job.to_position := coalesce(to_position, 9223372036854775807);
+    job.has_start := from_position IS NOT NULL OR job.from_time > '-infinity';
+    SELECT 0, 0, 0, 0, 0, 0, 0
+    INTO job.done, job.run_done, job.repeated, job.ahead, job.runs, job.position_reached, job.not_due;
+END $$;
+COMMENT ON FUNCTION outbox.new_replay IS 'part of outbox.replay(): a job for the log that has not begun';
+CREATE FUNCTION outbox.plan_replay(INOUT job outbox.replay_job, has_positions boolean, only_warn boolean)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    asked CONSTANT outbox.replay_job := job;
+BEGIN
+    -- The functions below use their caller's snapshot, which must be taken after the locks.
+    -- These also keep every range until the transaction ends.
+    PERFORM FROM outbox.log WHERE (SELECT outbox.snapshot_is_complete()) LIMIT 1;
+    SELECT p.from_position, p.to_position INTO job.from_position, job.to_position
+    FROM outbox.positions_between(job.from_position, job.to_position, job.from_time, job.to_time) p;
+    PERFORM outbox.report_removed(asked, only_warn);
+    -- The source knows by time, and not by position, which events it lacks.
+    IF has_positions THEN
+        PERFORM outbox.check_one_turn(asked, only_warn);
+    ELSE
+        job := outbox.plan_takeovers(job, only_warn);
+    END IF;
+    IF num_nonnulls(asked.event_type, asked.subject) > 0 OR asked.to_time < 'infinity'
+        OR asked.to_position < 9223372036854775807 THEN
+        PERFORM outbox.report_overtaking(outbox.overtaking_position(job, false), only_warn,
+                                         'Replay whole aggregates: ' || outbox.unfiltered_replay(asked));
+    END IF;
+    SELECT coalesce(array_agg(r.generation), '{1}') INTO job.ranges FROM outbox.ring r;
+END $$;
+COMMENT ON FUNCTION outbox.plan_replay IS
+'part of outbox.replay(): finds the positions of a replay of the log, and refuses one that would be incomplete';
 CREATE OR REPLACE FUNCTION outbox.replay_for(
     caller oid, subject text, event_type text, aggregate_type text, aggregate_id text,
     from_time timestamptz, to_time timestamptz, from_position bigint, to_position bigint,
@@ -1824,7 +2065,6 @@ RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_
 #variable_conflict use_variable
 DECLARE
     job outbox.replay_job;
-    asked outbox.replay_job;
     has_target boolean := num_nonnulls(target_stream, target_prefix, target_url) > 0;
 BEGIN
     IF num_nonnulls(query, archive, clickhouse) > 1 THEN
@@ -1836,18 +2076,11 @@ BEGIN
         RAISE invalid_parameter_value USING MESSAGE = 'a replay needs a target',
             HINT = format('Name the stream: target_stream => %L.', current_setting('outbox.stream'));
     END IF;
-    job.batch_id := gen_random_uuid();
-    job.requested_by := session_user;
-    job.requested_at := clock_timestamp();
+    job := outbox.new_replay(gen_random_uuid(), session_user, subject, event_type, aggregate_type, aggregate_id,
+                             from_time, to_time, from_position, to_position, target_stream, target_prefix, rate);
     job.source := CASE WHEN query IS NOT NULL THEN 'query' WHEN archive IS NOT NULL THEN 'archive' WHEN clickhouse IS NOT NULL THEN 'clickhouse' ELSE 'log' END;
     job.source_text := coalesce(query, archive, clickhouse);
-    job.subject := subject; job.event_type := event_type; job.aggregate_type := aggregate_type; job.aggregate_id := aggregate_id;
-    job.from_time := coalesce(from_time, '-infinity'); job.to_time := coalesce(to_time, 'infinity');
-    job.from_position := coalesce(from_position, 1); job.to_position := coalesce(to_position, 9223372036854775807);
-    job.has_start := from_position IS NOT NULL OR job.from_time > '-infinity';
-    job.target_url := target_url; job.target_stream := target_stream; job.target_prefix := target_prefix; job.rate := rate;
-    job.state := 'queued'; job.done := 0; job.run_done := 0; job.repeated := 0; job.ahead := 0; job.runs := 0; job.position_reached := 0;
-    job.not_due := 0;
+    job.target_url := target_url;
     PERFORM outbox.check_replay(job, caller);
     PERFORM outbox.check_filter(subject);
     PERFORM outbox.require_lease(is_deferrable => true) WHERE has_target AND dry_run IS NOT TRUE;
@@ -1857,24 +2090,8 @@ BEGIN
             HINT = 'A date alone is its midnight. For a whole day, give the next day as to_time.';
     END IF;
     IF job.source = 'log' THEN
-        asked := job;
-        -- The functions below use their caller's snapshot, which must be taken after the locks.
-        -- These also keep every range until the transaction ends.
-        PERFORM FROM outbox.log WHERE (SELECT outbox.snapshot_is_complete()) LIMIT 1;
-        SELECT p.from_position, p.to_position INTO job.from_position, job.to_position
-        FROM outbox.positions_between(job.from_position, job.to_position, job.from_time, job.to_time) p;
-        PERFORM outbox.report_removed(asked, NOT has_target OR dry_run IS TRUE);
-        -- The source knows by time, and not by position, which events it lacks.
-        IF from_position IS NULL AND to_position IS NULL THEN
-            job := outbox.plan_takeovers(job, only_warn => NOT has_target OR dry_run IS TRUE);
-        ELSE
-            PERFORM outbox.check_one_turn(asked, only_warn => NOT has_target OR dry_run IS TRUE);
-        END IF;
-        IF num_nonnulls(event_type, subject, to_time, to_position) > 0 THEN
-            PERFORM outbox.report_overtaking(outbox.overtaking_position(job, false), NOT has_target OR dry_run IS TRUE,
-                                             'Replay whole aggregates: ' || outbox.unfiltered_replay(asked));
-        END IF;
-        SELECT coalesce(array_agg(r.generation), '{1}') INTO job.ranges FROM outbox.ring r;
+        job := outbox.plan_replay(job, has_positions => num_nonnulls(from_position, to_position) > 0,
+                                  only_warn => NOT has_target OR dry_run IS TRUE);
     ELSIF job.source <> 'query' THEN
         PERFORM outbox.report_unarchived(job, NOT has_target OR dry_run IS TRUE);
         PERFORM outbox.report_undated_copy(job.from_time, job.to_time);
@@ -4021,7 +4238,7 @@ CALL outbox.declare_reason('sidecar_spare', 'warning', found_by => 'outbox.bridg
 CALL outbox.declare_reason('source_rewound', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source rewound', meaning => 'published events may no longer exist on the source',
     remedy => 'Compare the consumers'' data with the source, repeat the erasures since its backup, '
-              'then call outbox.forget_bridge_alarm() on each sidecar that reports this.');
+              'then run SELECT outbox.forget_bridge_alarm();');
 CALL outbox.declare_reason('source_late', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source is late', meaning => 'reading or trimming the source is behind',
     remedy => 'Look for another reason in this list, and at the load of the source.');
@@ -4068,14 +4285,20 @@ BEGIN
                    'clock', least(1e6 * extract(epoch FROM now() - timestamptz '2026-01-01 UTC'), 4e15)::bigint,
                    'configured_at', (SELECT s.configured_at FROM outbox.bridge_saved s),
                    'queues', coalesce(b.progress->'queues', '0'))
+               || jsonb_strip_nulls(jsonb_build_object('replays', (
+                   SELECT jsonb_agg(j.batch_id ORDER BY j.batch_id) FROM outbox.replay_job j
+                   WHERE j.state IN ('queued', 'running', 'stopped') AND j.source <> 'verify')))
         FROM outbox.bridge_source b;
 END $$;
 CREATE OR REPLACE FUNCTION outbox.bridge_report(with_health boolean, OUT report jsonb, OUT is_whole boolean)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     urgent CONSTANT integer := 1000;  -- A backfill may be waiting for so many outcomes.
+    -- ONCE: these are read first, so that the rest of the report has their effects.
+    requests jsonb := outbox.bridge_request_outcomes();
     outcomes jsonb;
     reported bigint := 0;
+    findings jsonb;
 BEGIN
     LOCK TABLE outbox.log IN ACCESS SHARE MODE;
     is_whole := true;
@@ -4087,6 +4310,7 @@ BEGIN
         FROM outbox.bridge_configuration() own, outbox.bridge_saved s, outbox.bridge_source b
         WHERE own <> s.configuration
            OR s.configured_at IS DISTINCT FROM (b.progress->>'source_configured_at')::timestamptz));
+    report := report || jsonb_build_object('requests', CASE WHEN is_whole THEN requests END);
     -- UNLISTED: only version 1.2.0 had a cursor here. Each event of its bridge has a given id, and a time or a refusal.
     IF EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress ? 'cursor') THEN
         report := report || jsonb_build_object('unlisted', (
@@ -4096,9 +4320,10 @@ BEGIN
     END IF;
     -- VERSION: every kit stores the finding whole, so the source's health() knows this version after its own update.
     IF with_health THEN
-        report := report || jsonb_build_object('finding', (
-            SELECT regexp_replace(to_jsonb(h)::text, '[^ -~]', '?', 'g')::jsonb FROM outbox.health() h LIMIT 1)
-            || jsonb_build_object('version', outbox.library_version()));
+        findings := (SELECT regexp_replace(jsonb_agg(h)::text, '[^ -~]', '?', 'g')::jsonb
+                     FROM (SELECT * FROM outbox.health() LIMIT 20) h);
+        report := report || jsonb_build_object('finding', findings->0 || jsonb_build_object(
+            'version', outbox.library_version(), 'further', nullif(findings - 0, '[]')));
     END IF;
     report := jsonb_strip_nulls(report || jsonb_build_object(
         'outcomes', outcomes, 'more', nullif(jsonb_strip_nulls(report) <> '{}' OR reported >= urgent, false),
@@ -4146,9 +4371,11 @@ BEGIN
     IF NOT FOUND THEN
         RETURN NULL;
     ELSIF NOT is_valid THEN
-        PERFORM outbox.bridge_drop();
+        PERFORM outbox.bridge_drop(), outbox.bridge_drop_requests(), outbox.take_over_replays(answer->'replays');
         PERFORM outbox.bridge_record_gap(request->'held') WHERE answer @> '{"succeeds": true}';
         PERFORM outbox.bridge_take_mark(m) FROM jsonb_populate_recordset(NULL::outbox.stream_mark, answer->'marks') m;
+    ELSIF request ? 'requests' THEN
+        PERFORM outbox.bridge_note_requests(request->'requests');
     END IF;
     IF request ? 'outcomes' THEN
         PERFORM outbox.bridge_note_reported(request->'outcomes');
@@ -4169,6 +4396,9 @@ BEGIN
     END IF;
     IF coalesce(answer#>'{queues, version}', '0') <> request->'queues' THEN
         PERFORM outbox.bridge_copy_queues(coalesce(answer#>'{queues, list}', '[]'));
+    END IF;
+    IF answer ? 'requests' THEN
+        PERFORM outbox.bridge_carry_out(answer->'requests');
     END IF;
     RETURN '{}';
 END $$;
@@ -4357,6 +4587,12 @@ BEGIN
         PERFORM outbox.report_rewind(rewound_at, only_warn);
     END IF;
 END $$;
+CREATE OR REPLACE FUNCTION outbox.replay_needs_source() RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM outbox.replay_job j
+                   WHERE j.source = 'log' AND j.state IN ('queued', 'running'));
+END $$;
 
 -- ---- sql/install/replay/repeats.sql
 
@@ -4505,6 +4741,249 @@ COMMENT ON FUNCTION outbox.check_log_replay IS
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('reader', 'EXECUTE', 'check_log_replay', '2.0.0');
 
+-- ---- sql/install/replay/handover.sql
+
+CREATE TABLE outbox.handed_replay (
+    batch_id uuid PRIMARY KEY,
+    step     text,  -- what its worker does first. plan: it is a request; refuse: only another sidecar can run it
+    reported text   -- the xmin of the job's row as the source has it
+);
+COMMENT ON TABLE outbox.handed_replay IS 'the replays that a sidecar has reported to its source, or has taken from it';
+CREATE FUNCTION outbox.whole_error(message text, detail text, hint text) RETURNS text LANGUAGE sql STABLE
+RETURN pg_catalog.concat_ws(' ', pg_catalog.rtrim(message, '.') || '.', nullif(detail, ''), nullif(hint, ''));
+COMMENT ON FUNCTION outbox.whole_error IS 'an error with its detail and hint, for a view of the source';
+CREATE FUNCTION outbox.replay_record(job outbox.replay_job, step text) RETURNS jsonb
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT (to_jsonb(job) - '{source_text, target_url, ranges}'::text[]) || jsonb_build_object(
+        'last_error', outbox.without_source_text(job.last_error),
+        'step', CASE WHEN job.source <> 'log' OR job.target_url IS NOT NULL THEN 'refuse' ELSE step END)
+$$;
+COMMENT ON FUNCTION outbox.replay_record IS 'a job as the source keeps it';
+CREATE FUNCTION outbox.requested_replay(request_id uuid, asked jsonb) RETURNS jsonb
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT outbox.replay_record(
+        outbox.new_replay(request_id, asked->>'requested_by', a.subject, a.event_type, a.aggregate_type, a.aggregate_id,
+                          a.from_time, a.to_time, a.from_position, a.to_position, a.target_stream, a.target_prefix,
+                          a.rate),
+        'plan')
+    FROM jsonb_populate_record(NULL::outbox.replay_job, asked->'arguments') a
+$$;
+COMMENT ON FUNCTION outbox.requested_replay IS 'the record of a job that an operator of the source has asked for';
+CREATE FUNCTION outbox.adopt_replay(saved jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    job outbox.replay_job := jsonb_populate_record(
+        NULL::outbox.replay_job, saved || '{"source": "log", "source_text": null, "target_url": null}');
+    first_step text := saved->>'step';
+BEGIN
+    UPDATE outbox.handed_replay h SET reported = NULL WHERE h.batch_id = job.batch_id;
+    IF EXISTS (SELECT FROM outbox.replay_job j
+               WHERE j.batch_id = job.batch_id AND j.position_reached >= job.position_reached) THEN
+        RETURN;
+    END IF;
+    -- The source gives all that this log lacks. It knows no from_position, so the job counts as having come that far.
+    IF first_step IS NULL THEN
+        IF job.takeover_position IS NULL THEN
+            job.position_reached := greatest(job.position_reached, job.from_position - 1);
+        END IF;
+        job.has_start := true;
+        job.takeover_position := nullif(job.to_position, 0);
+        job.takeover_from_time := coalesce(job.takeover_from_time, job.from_time);
+        job.ranges := ARRAY(SELECT r.generation FROM outbox.ring r);
+    END IF;
+    job.updated_at := clock_timestamp();
+    DELETE FROM outbox.replay_job j WHERE j.batch_id = job.batch_id;
+    INSERT INTO outbox.replay_job SELECT job.*;
+    INSERT INTO outbox.handed_replay (batch_id, step) VALUES (job.batch_id, first_step)
+    ON CONFLICT (batch_id) DO UPDATE SET step = excluded.step;
+    PERFORM outbox.tell_replayers();
+END $$;
+COMMENT ON FUNCTION outbox.adopt_replay IS 'makes a job of the source''s record of a replay';
+CREATE FUNCTION outbox.take_over_replays(records jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    saved jsonb;
+BEGIN
+    PERFORM outbox.restart_workers(), outbox.tell_replayers();
+    FOR saved IN SELECT outbox.from_hex(r) FROM jsonb_array_elements_text(records) r LOOP
+        PERFORM outbox.adopt_replay(saved);
+        UPDATE outbox.replay_job j SET state = s.state, last_error = s.last_error, finished_at = s.finished_at
+        FROM jsonb_populate_record(NULL::outbox.replay_job, saved) s
+        WHERE j.batch_id = s.batch_id AND j.state NOT IN ('done', s.state);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.take_over_replays IS 'for the bridge''s worker: goes on with the replays of the source';
+CREATE FUNCTION outbox.plan_handed_replay(batch_id uuid) RETURNS SETOF outbox.replay_job
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    step text := (SELECT h.step FROM outbox.handed_replay h WHERE h.batch_id = batch_id);
+    job outbox.replay_job := (SELECT j FROM outbox.replay_job j WHERE j.batch_id = batch_id);
+    detail text;
+    hint text;
+BEGIN
+    IF step IS NULL THEN
+        RETURN;
+    ELSIF step <> 'plan' THEN
+        -- outbox.health() knows the words "start a new replay".
+        RAISE object_not_in_prerequisite_state USING MESSAGE =
+            'only the sidecar that began it has its query, archive or URL; start a new replay on the active sidecar';
+    END IF;
+    BEGIN
+        PERFORM outbox.check_replay(job, 0);
+        job := outbox.plan_replay(
+            job, only_warn => false,
+            has_positions => job.to_position < 9223372036854775807 OR job.from_position <> 1
+                             OR job.has_start AND job.from_time = '-infinity');
+    EXCEPTION WHEN no_data_found OR object_not_in_prerequisite_state THEN
+        GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL, hint = PG_EXCEPTION_HINT;
+        RAISE USING ERRCODE = SQLSTATE, MESSAGE = outbox.whole_error(SQLERRM, detail, hint);
+    END;
+    RETURN QUERY
+        UPDATE outbox.replay_job j
+        SET from_position = job.from_position, to_position = job.to_position, ranges = job.ranges,
+            takeover_position = job.takeover_position, takeover_from_time = job.takeover_from_time,
+            takeover_by_aggregate = job.takeover_by_aggregate
+        WHERE j.batch_id = batch_id RETURNING j.*;
+    UPDATE outbox.handed_replay h SET step = NULL WHERE h.batch_id = batch_id;
+END $$;
+COMMENT ON FUNCTION outbox.plan_handed_replay IS
+'for a replay''s worker: does for a request what outbox.replay() does for its caller, and returns the changed job';
+CALL outbox.fix_settings('outbox.plan_handed_replay');
+
+-- ---- sql/install/bridge/requests.sql
+
+CREATE TABLE outbox.bridge_call (
+    request_id uuid        PRIMARY KEY,
+    action     text        NOT NULL,
+    state      text        NOT NULL,               -- done or failed
+    outcome    jsonb       NOT NULL,
+    is_due     boolean     NOT NULL DEFAULT true,  -- the source waits for the outcome
+    called_at  timestamptz NOT NULL DEFAULT pg_catalog.clock_timestamp()
+);
+CREATE INDEX bridge_call_due ON outbox.bridge_call (called_at) WHERE is_due;
+COMMENT ON TABLE outbox.bridge_call IS 'the requests that this sidecar has carried out in the last 30 days';
+CREATE FUNCTION outbox.bridge_call_for(action text, arguments jsonb, requested_by name) RETURNS text
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    a record;
+BEGIN
+    SELECT * INTO a FROM jsonb_to_record(arguments) x (
+        reason text, subject text, event_id uuid, aggregate_type text, aggregate_id text, event_type text,
+        error_code integer, failed_after timestamptz, failed_before timestamptz, max_events bigint, batch_id uuid,
+        stream text);
+    CASE action
+    WHEN 'pause' THEN
+        IF NOT outbox.pause(a.aggregate_type, a.subject, a.reason) THEN
+            RETURN false;
+        END IF;
+        UPDATE outbox.pauses p SET paused_by = requested_by
+        WHERE (p.aggregate_type, p.subject) IS NOT DISTINCT FROM (a.aggregate_type, a.subject);
+        RETURN true;
+    WHEN 'resume' THEN
+        RETURN outbox.resume(a.aggregate_type, a.subject);
+    WHEN 'redrive' THEN
+        RETURN outbox.redrive(a.event_id, a.aggregate_type, a.aggregate_id, a.event_type, a.error_code, a.failed_after,
+                              a.failed_before, a.max_events);
+    WHEN 'discard' THEN
+        RETURN outbox.discard(a.reason, a.event_id, a.aggregate_type, a.aggregate_id, a.event_type, a.error_code,
+                              a.failed_after, a.failed_before, a.max_events);
+    WHEN 'replay_cancel' THEN
+        RETURN outbox.replay_cancel(a.batch_id);
+    WHEN 'replay_resume' THEN
+        RETURN outbox.replay_resume(a.batch_id);
+    WHEN 'forget_loss' THEN
+        RETURN outbox.forget_loss(a.stream);
+    WHEN 'forget_bridge_alarm' THEN
+        RETURN outbox.forget_bridge_alarm();
+    WHEN 'reset_stats' THEN
+        PERFORM outbox.reset_stats();
+        RETURN NULL;
+    ELSE
+        RAISE feature_not_supported USING MESSAGE = format('the sidecar does not know the request "%s"', action);
+    END CASE;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_call_for IS 'calls the function that a request names, and returns its result';
+CREATE FUNCTION outbox.bridge_carry_out(requests jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    r record;
+    asked jsonb;
+    detail text;
+    hint text;
+BEGIN
+    DELETE FROM outbox.bridge_call c WHERE c.called_at < clock_timestamp() - interval '30 days' AND NOT c.is_due;
+    FOR r IN SELECT * FROM jsonb_to_recordset(requests) x (request_id uuid, action text, call text, job text) LOOP
+        UPDATE outbox.bridge_call c SET is_due = true WHERE c.request_id = r.request_id;
+        CONTINUE WHEN FOUND;
+        BEGIN
+            asked := outbox.from_hex(r.call);
+            IF r.action = 'replay' THEN
+                PERFORM outbox.adopt_replay(outbox.requested_replay(r.request_id, asked));
+                CONTINUE;
+            END IF;
+            PERFORM outbox.adopt_replay(outbox.from_hex(r.job)::jsonb) WHERE r.job IS NOT NULL;
+            INSERT INTO outbox.bridge_call
+            SELECT r.request_id, r.action, 'done', jsonb_build_object('result', result)
+            FROM outbox.bridge_call_for(r.action, asked->'arguments', asked->>'requested_by') result;
+        EXCEPTION WHEN OTHERS THEN
+            GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL, hint = PG_EXCEPTION_HINT;
+            INSERT INTO outbox.bridge_call
+            VALUES (r.request_id, r.action, 'failed',
+                    jsonb_build_object('last_error', outbox.whole_error(SQLERRM, detail, hint)));
+        END;
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_carry_out IS 'for the bridge''s worker: carries out the requests of an answer';
+CREATE FUNCTION outbox.bridge_request_outcomes() RETURNS jsonb
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN (
+        SELECT jsonb_agg(jsonb_build_object('request_id', o.request_id, 'action', o.action, 'state', o.state,
+                                            'outcome', encode(convert_to(o.outcome::text, 'UTF8'), 'hex'),
+                                            'version', o.version))
+        FROM (SELECT c.request_id, c.action, c.state, c.outcome, NULL AS version FROM outbox.bridge_call c
+              WHERE c.is_due
+              UNION ALL
+              (SELECT j.batch_id, 'replay', j.state, outbox.replay_record(j, h.step), j.xmin::text
+               FROM outbox.replay_job j LEFT JOIN outbox.handed_replay h USING (batch_id)
+               WHERE j.source <> 'verify' AND h.reported IS DISTINCT FROM j.xmin::text
+                 AND NOT EXISTS (SELECT FROM outbox.bridge_call c WHERE c.request_id = j.batch_id)
+               ORDER BY j.state = 'done' LIMIT 1000)) o);
+END $$;
+COMMENT ON FUNCTION outbox.bridge_request_outcomes IS
+'part of outbox.bridge_report(): the outcomes of requests, and the replays that have changed';
+CREATE FUNCTION outbox.bridge_note_requests(outcomes jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    UPDATE outbox.bridge_call c SET is_due = false FROM jsonb_to_recordset(outcomes) o (request_id uuid)
+    WHERE c.request_id = o.request_id;
+    INSERT INTO outbox.handed_replay (batch_id, reported)
+    SELECT o.request_id, o.version FROM jsonb_to_recordset(outcomes) o (request_id uuid, version text)
+    WHERE o.version IS NOT NULL
+    ON CONFLICT (batch_id) DO UPDATE SET reported = excluded.reported;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_note_requests IS
+'part of outbox.bridge_advance(): notes that the source has recorded these outcomes';
+CREATE FUNCTION outbox.bridge_drop_requests() RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (SELECT FROM outbox.bridge_call c WHERE c.is_due AND c.action IN ('pause', 'resume')) THEN
+        DELETE FROM outbox.pauses WHERE true;
+        INSERT INTO outbox.pauses
+        SELECT (jsonb_populate_record(NULL::outbox.pauses, e.value)).*
+        FROM outbox.bridge_saved s, jsonb_each(s.configuration) e WHERE e.key ^@ 'pause ';
+        PERFORM outbox.tell_relays();
+    END IF;
+    DELETE FROM outbox.bridge_call c
+    WHERE c.is_due AND c.action IN ('pause', 'resume', 'redrive') OR c.action IN ('replay_cancel', 'replay_resume');
+    -- The rest is reported only if the source asks again, because by then this sidecar has read their events again.
+    UPDATE outbox.bridge_call c SET is_due = false WHERE c.is_due;
+END $$;
+COMMENT ON FUNCTION outbox.bridge_drop_requests IS
+'for the bridge''s worker: takes back the requests whose outcomes the source may lack';
+
 -- ---- sql/install/bridge/queues.sql
 
 CREATE OR REPLACE FUNCTION outbox.bridge_queue_request(
@@ -4601,7 +5080,7 @@ BEGIN
     WHERE c.relnamespace = 'outbox'::regnamespace AND c.relkind = 'r'
       AND CASE WHEN c.relname ~ '^(log|ledger)_[0-7]$' OR c.relname = ANY ('{delivery, request, pauses, watermark, archive_troubles, replay_job, resets,
                    verify_runs, verify_finding, stream_mark, stream_loss, backfill_job, discarded_message, erasures,
-                   bridge_gap, stream_first_look, queued_message, queue_room,
+                   bridge_gap, bridge_call, handed_replay, stream_first_look, queued_message, queue_room,
                    inbox, inbox_version, parked_message, subscription_failure, subscription_loss}') THEN pg_relation_size(c.oid) > 0 END;
     IF emptied IS NOT NULL THEN
         EXECUTE 'TRUNCATE ' || emptied;

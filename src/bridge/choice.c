@@ -159,7 +159,7 @@ outbox_choice_take_offer(const char *answer, int backend)
 {
 	static OutboxBridgeStatement lasting = {
 		"SELECT ($1::jsonb #- '{queues, list}')"
-		" - '{receipt, reserved, above, more, lag, has_page, stamp, next, configuration, erased}'::text[]"};
+		" - '{receipt, reserved, above, more, lag, has_page, stamp, next, configuration, erased, requests}'::text[]"};
 
 	outbox_choice_drop_offer();
 	(void) outbox_bridge_run(&lasting, (const char *[]) {answer, NULL});

@@ -83,6 +83,7 @@ extern bool outbox_replay_attach(OutboxDatabase **database);
 extern bool outbox_replay_claim(OutboxReplayJob *job, bool *more);
 extern void outbox_replay_lock(const pg_uuid_t *id);
 extern bool outbox_replay_begin_run(const pg_uuid_t *id, OutboxReplayJob *job);
+extern void outbox_replay_plan(OutboxReplayJob *job);
 extern OutboxReplayWord outbox_replay_tell(const OutboxReplayJob *job, const OutboxReplayFigures *figures);
 extern void outbox_replay_finish(const OutboxReplayJob *job, const OutboxReplayFigures *figures, const char *state);
 extern int64 outbox_replay_count(const OutboxReplayJob *job);

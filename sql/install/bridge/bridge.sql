@@ -197,7 +197,7 @@ CALL outbox.declare_reason('sidecar_spare', 'warning', found_by => 'outbox.bridg
 CALL outbox.declare_reason('source_rewound', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source rewound', meaning => 'published events may no longer exist on the source',
     remedy => 'Compare the consumers'' data with the source, repeat the erasures since its backup, '
-              'then call outbox.forget_bridge_alarm() on each sidecar that reports this.');
+              'then run SELECT outbox.forget_bridge_alarm();');
 CALL outbox.declare_reason('source_late', 'warning', found_by => 'outbox.bridge_findings',
     section => 'Source is late', meaning => 'reading or trimming the source is behind',
     remedy => 'Look for another reason in this list, and at the load of the source.');

@@ -76,6 +76,15 @@ COMMENT ON COLUMN outbox.blocked_aggregates.error_code IS 'the error code of Jet
 CREATE FUNCTION outbox.tell_relays() RETURNS void LANGUAGE c AS 'MODULE_PATHNAME', 'outbox_tell_relays';
 COMMENT ON FUNCTION outbox.tell_relays() IS 'when the transaction commits, relays look at outbox.request and outbox.pauses';
 
+CREATE FUNCTION outbox.check_max_events(max_events bigint) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF max_events < 0 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'max_events must not be negative';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_max_events IS 'part of outbox.redrive() and discard(): refuses a negative limit';
+
 -- The positions of the dead letters that redrive() and discard() mean; NULL leaves an argument out.
 -- It is VOLATILE for the same reason as outbox.find_position().
 CREATE FUNCTION outbox.chosen_dead_letters(
@@ -84,9 +93,7 @@ CREATE FUNCTION outbox.chosen_dead_letters(
 RETURNS SETOF bigint LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 BEGIN
-    IF max_events < 0 THEN
-        RAISE invalid_parameter_value USING MESSAGE = 'max_events must not be negative';
-    END IF;
+    PERFORM outbox.check_max_events(max_events);
     RETURN QUERY
         SELECT d.position FROM outbox.dead_letters d
         WHERE (event_id IS NULL OR d.position = (SELECT outbox.position_of(event_id)))
@@ -174,6 +181,22 @@ COMMENT ON FUNCTION outbox.redrive IS
 'sends again the dead letters that match all given arguments, or all dead letters without arguments, and returns their number. They keep their event_id and get new attempts. A parked aggregate is sent as a whole, in order.
 A skipped dead letter arrives after later events. So under the policies block and park, it must be named by its event_id, or the call fails with SQLSTATE 55000';
 
+CREATE FUNCTION outbox.check_discard(reason text, filters integer) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF coalesce(reason, '') = '' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'a reason must be given', DETAIL = 'It is recorded with the event.';
+    END IF;
+    IF filters = 0 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'no events are named',
+            DETAIL = 'The first argument is the reason. The others select the events to discard.',
+            HINT = CASE WHEN reason ~* '^[0-9a-f-]{36}$'
+                THEN format('To discard that event, run SELECT outbox.discard(''unwanted'', event_id => %L);', reason)
+                ELSE 'Give an event_id, an aggregate, an event type, an error code or a time range.' END;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.check_discard IS 'part of outbox.discard(): refuses a call without a reason or a filter';
+
 CREATE FUNCTION outbox.discard(
     reason text,
     event_id uuid DEFAULT NULL, aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL,
@@ -186,16 +209,9 @@ DECLARE
     dead bigint;
     pending bigint := 0;
 BEGIN
-    IF coalesce(reason, '') = '' THEN
-        RAISE invalid_parameter_value USING MESSAGE = 'a reason must be given', DETAIL = 'It is recorded with the event.';
-    END IF;
-    IF num_nonnulls(event_id, aggregate_type, aggregate_id, event_type, error_code, failed_after, failed_before) = 0 THEN
-        RAISE invalid_parameter_value USING MESSAGE = 'no events are named',
-            DETAIL = 'The first argument is the reason. The others select the events to discard.',
-            HINT = CASE WHEN reason ~* '^[0-9a-f-]{36}$'
-                THEN format('To discard that event, run SELECT outbox.discard(''unwanted'', event_id => %L);', reason)
-                ELSE 'Give an event_id, an aggregate, an event type, an error code or a time range.' END;
-    END IF;
+    PERFORM outbox.check_discard(
+        reason, num_nonnulls(event_id, aggregate_type, aggregate_id, event_type, error_code, failed_after,
+                             failed_before));
     PERFORM outbox.require_lease();
     positions := ARRAY(SELECT outbox.chosen_dead_letters(event_id, aggregate_type, aggregate_id, event_type, error_code, failed_after, failed_before, max_events));
     WITH chosen AS MATERIALIZED (

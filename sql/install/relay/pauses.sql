@@ -19,16 +19,22 @@ COMMENT ON COLUMN outbox.pauses.paused_by IS 'the session user who called outbox
 COMMENT ON COLUMN outbox.pauses.paused_at IS 'when the pause began';
 SELECT pg_catalog.pg_extension_config_dump('outbox.pauses', '');
 
-CREATE FUNCTION outbox.pause(aggregate_type text DEFAULT NULL, subject text DEFAULT NULL, reason text DEFAULT NULL)
-RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-#variable_conflict use_variable
+CREATE FUNCTION outbox.check_pause(subject text) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF subject = '' OR subject ~ '[[:space:]]' OR subject ~ E'(^|\\.)(\\.|$)' OR subject ~ '>.'
         OR subject ~ '[^.][*>]' OR subject ~ '[*][^.]' THEN
         RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a subject', subject),
             DETAIL = 'Tokens are separated by dots; "*" stands for one token, ">" as the last one for all that follow.';
     END IF;
-    PERFORM outbox.check_filter(subject), outbox.require_lease(is_deferrable => true);
+END $$;
+COMMENT ON FUNCTION outbox.check_pause IS 'part of outbox.pause(): refuses an invalid subject filter';
+
+CREATE FUNCTION outbox.pause(aggregate_type text DEFAULT NULL, subject text DEFAULT NULL, reason text DEFAULT NULL)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    PERFORM outbox.check_pause(subject), outbox.check_filter(subject), outbox.require_lease(is_deferrable => true);
     INSERT INTO outbox.pauses (aggregate_type, subject, reason) VALUES (aggregate_type, subject, reason)
     ON CONFLICT DO NOTHING;
     IF NOT FOUND THEN

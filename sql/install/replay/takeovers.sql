@@ -225,11 +225,12 @@ END $$;
 COMMENT ON FUNCTION outbox.plan_takeovers IS
 'part of outbox.replay(): lets a replay of the log take from the source what other sidecars have published';
 
--- A job that hangs must not fill the source's disk, so the bridge only doubles "keep".
+-- Any replay of the log needs the source after a takeover. A job that hangs must not fill the source's disk, so the
+-- bridge only doubles "keep".
 CREATE FUNCTION outbox.replay_needs_source() RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN EXISTS (SELECT FROM outbox.replay_job j
-                   WHERE j.position_reached < j.takeover_position AND j.state IN ('queued', 'running'));
+                   WHERE j.source = 'log' AND j.state IN ('queued', 'running'));
 END $$;
 COMMENT ON FUNCTION outbox.replay_needs_source IS 'for the bridge''s worker: whether trimming should wait for a replay';

@@ -1,0 +1,124 @@
+-- --------------------------------------- replays that outlast their sidecar
+-- The source keeps a record of each job, from which any sidecar can go on. src/replay/README.md has the rules.
+
+-- This is no part of outbox.replay_job, because the bridge must not wait for whoever has locked a job.
+CREATE TABLE outbox.handed_replay (
+    batch_id uuid PRIMARY KEY,
+    step     text,  -- what its worker does first. plan: it is a request; refuse: only another sidecar can run it
+    reported text   -- the xmin of the job's row as the source has it
+);
+COMMENT ON TABLE outbox.handed_replay IS 'the replays that a sidecar has reported to its source, or has taken from it';
+
+CREATE FUNCTION outbox.whole_error(message text, detail text, hint text) RETURNS text LANGUAGE sql STABLE
+RETURN pg_catalog.concat_ws(' ', pg_catalog.rtrim(message, '.') || '.', nullif(detail, ''), nullif(hint, ''));
+COMMENT ON FUNCTION outbox.whole_error IS 'an error with its detail and hint, for a view of the source';
+
+-- A query, a path or a URL never reaches the source, and neither does an error that may quote their data.
+CREATE FUNCTION outbox.replay_record(job outbox.replay_job, step text) RETURNS jsonb
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT (to_jsonb(job) - '{source_text, target_url, ranges}'::text[]) || jsonb_build_object(
+        'last_error', outbox.without_source_text(job.last_error),
+        'step', CASE WHEN job.source <> 'log' OR job.target_url IS NOT NULL THEN 'refuse' ELSE step END)
+$$;
+COMMENT ON FUNCTION outbox.replay_record IS 'a job as the source keeps it';
+
+CREATE FUNCTION outbox.requested_replay(request_id uuid, asked jsonb) RETURNS jsonb
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT outbox.replay_record(
+        outbox.new_replay(request_id, asked->>'requested_by', a.subject, a.event_type, a.aggregate_type, a.aggregate_id,
+                          a.from_time, a.to_time, a.from_position, a.to_position, a.target_stream, a.target_prefix,
+                          a.rate),
+        'plan')
+    FROM jsonb_populate_record(NULL::outbox.replay_job, asked->'arguments') a
+$$;
+COMMENT ON FUNCTION outbox.requested_replay IS 'the record of a job that an operator of the source has asked for';
+
+-- A job of this sidecar's own stays unless the record has come further. Whatever a record says, its job reads only
+-- the log and the source, and sends only to outbox.nats_url.
+CREATE FUNCTION outbox.adopt_replay(saved jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    job outbox.replay_job := jsonb_populate_record(
+        NULL::outbox.replay_job, saved || '{"source": "log", "source_text": null, "target_url": null}');
+    first_step text := saved->>'step';
+BEGIN
+    UPDATE outbox.handed_replay h SET reported = NULL WHERE h.batch_id = job.batch_id;
+    IF EXISTS (SELECT FROM outbox.replay_job j
+               WHERE j.batch_id = job.batch_id AND j.position_reached >= job.position_reached) THEN
+        RETURN;
+    END IF;
+    -- The source gives all that this log lacks. It knows no from_position, so the job counts as having come that far.
+    IF first_step IS NULL THEN
+        IF job.takeover_position IS NULL THEN
+            job.position_reached := greatest(job.position_reached, job.from_position - 1);
+        END IF;
+        job.has_start := true;
+        job.takeover_position := nullif(job.to_position, 0);
+        job.takeover_from_time := coalesce(job.takeover_from_time, job.from_time);
+        job.ranges := ARRAY(SELECT r.generation FROM outbox.ring r);
+    END IF;
+    job.updated_at := clock_timestamp();
+    DELETE FROM outbox.replay_job j WHERE j.batch_id = job.batch_id;
+    INSERT INTO outbox.replay_job SELECT job.*;
+    INSERT INTO outbox.handed_replay (batch_id, step) VALUES (job.batch_id, first_step)
+    ON CONFLICT (batch_id) DO UPDATE SET step = excluded.step;
+    PERFORM outbox.tell_replayers();
+END $$;
+COMMENT ON FUNCTION outbox.adopt_replay IS 'makes a job of the source''s record of a replay';
+
+-- The source decides whether a job goes on, unless this sidecar has finished it. A worker from before the takeover
+-- would write its old figures, so it must end.
+CREATE FUNCTION outbox.take_over_replays(records jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    saved jsonb;
+BEGIN
+    PERFORM outbox.restart_workers(), outbox.tell_replayers();
+    FOR saved IN SELECT outbox.from_hex(r) FROM jsonb_array_elements_text(records) r LOOP
+        PERFORM outbox.adopt_replay(saved);
+        UPDATE outbox.replay_job j SET state = s.state, last_error = s.last_error, finished_at = s.finished_at
+        FROM jsonb_populate_record(NULL::outbox.replay_job, saved) s
+        WHERE j.batch_id = s.batch_id AND j.state NOT IN ('done', s.state);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.take_over_replays IS 'for the bridge''s worker: goes on with the replays of the source';
+
+-- Planning can read much of the log and the source, so the job's worker does it, and not the bridge.
+-- The rows are changed last, because the bridge may need them meanwhile.
+CREATE FUNCTION outbox.plan_handed_replay(batch_id uuid) RETURNS SETOF outbox.replay_job
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    step text := (SELECT h.step FROM outbox.handed_replay h WHERE h.batch_id = batch_id);
+    job outbox.replay_job := (SELECT j FROM outbox.replay_job j WHERE j.batch_id = batch_id);
+    detail text;
+    hint text;
+BEGIN
+    IF step IS NULL THEN
+        RETURN;
+    ELSIF step <> 'plan' THEN
+        -- outbox.health() knows the words "start a new replay".
+        RAISE object_not_in_prerequisite_state USING MESSAGE =
+            'only the sidecar that began it has its query, archive or URL; start a new replay on the active sidecar';
+    END IF;
+    BEGIN
+        PERFORM outbox.check_replay(job, 0);
+        job := outbox.plan_replay(
+            job, only_warn => false,
+            has_positions => job.to_position < 9223372036854775807 OR job.from_position <> 1
+                             OR job.has_start AND job.from_time = '-infinity');
+    EXCEPTION WHEN no_data_found OR object_not_in_prerequisite_state THEN
+        GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL, hint = PG_EXCEPTION_HINT;
+        RAISE USING ERRCODE = SQLSTATE, MESSAGE = outbox.whole_error(SQLERRM, detail, hint);
+    END;
+    RETURN QUERY
+        UPDATE outbox.replay_job j
+        SET from_position = job.from_position, to_position = job.to_position, ranges = job.ranges,
+            takeover_position = job.takeover_position, takeover_from_time = job.takeover_from_time,
+            takeover_by_aggregate = job.takeover_by_aggregate
+        WHERE j.batch_id = batch_id RETURNING j.*;
+    UPDATE outbox.handed_replay h SET step = NULL WHERE h.batch_id = batch_id;
+END $$;
+COMMENT ON FUNCTION outbox.plan_handed_replay IS
+'for a replay''s worker: does for a request what outbox.replay() does for its caller, and returns the changed job';
+CALL outbox.fix_settings('outbox.plan_handed_replay');

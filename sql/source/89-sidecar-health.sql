@@ -1,0 +1,66 @@
+-- ------------------------------------------ the health of sidecars and requests
+
+-- A sidecar's remedy is passed on only if it can be followed from here. Any other may name a process or a table of the
+-- sidecar's own server, and could do harm on this one.
+CREATE OR REPLACE FUNCTION outbox.source_remedy(reason text, remedy text) RETURNS text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    link text := substring(remedy, ' See docs/failures[.]md, "[^"]*"[.]$');
+BEGIN
+    IF reason = ANY ('{aggregates_blocked, dead_letters, events_deduplicated, paused, replay_stopped, source_late,
+                       source_rewound, not_connected, stream_trouble, circuit_open, storage_nearly_full}') THEN
+        RETURN remedy;
+    ELSIF reason = ANY ('{backlog_late, clock_jumped, invalid_setting, max_pending_reached, relay_starting, relays_off,
+                          too_many_waiting, waits_for_worker}') THEN
+        RETURN 'This concerns the sidecar''s machine and its --config. ' || remedy;
+    END IF;
+    RETURN concat(CASE reason
+        WHEN 'events_retried' THEN
+            'If the error lasts, check the stream or the permission that it names. If the stream is full, raise its '
+            'limits. The events then follow by themselves.'
+        WHEN 'sidecar_denied' THEN
+            'Permit the NATS user to publish to the subjects of the events, or restart the sidecar with another login.'
+        WHEN 'stream_lost_events' THEN (
+            SELECT format('First prepare the readers, see docs/recovery.md. Then send the kept events again with %s '
+                          'When outbox.replays shows that as done, end the alarm with %s --',
+                          CASE WHEN EXISTS (SELECT FROM outbox.routing)
+                               THEN 'SELECT batch_id FROM outbox.replay(dry_run => false);'
+                               ELSE string_agg(format('SELECT batch_id FROM outbox.replay(target_stream => %L);',
+                                                      l.stream), ' ') END,
+                          string_agg(format('SELECT outbox.forget_loss(%L);', l.stream), ' '))
+            FROM (SELECT DISTINCT stream FROM outbox.stream_loss) l)
+        ELSE 'This is a fault within the sidecar, so restart it. If the finding remains, start one with an empty '
+             'directory instead. If you need its archive or its subscriptions, follow its own health report.' END,
+        link);
+END $$;
+COMMENT ON FUNCTION outbox.source_remedy IS 'the remedy for a finding of the sidecar, for whoever has only the source';
+
+CREATE OR REPLACE FUNCTION outbox.source_sidecar_findings(finding jsonb, sidecar text, backlog text)
+RETURNS TABLE (verdict text, reason text, detail text, remedy text)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT f.verdict, f.reason,
+               concat(format('the sidecar (%s) says: %s', sidecar, f.detail), CASE f.rank WHEN 1 THEN '; ' || backlog END),
+               outbox.source_remedy(f.reason, f.remedy)
+        FROM ROWS FROM (jsonb_to_recordset(jsonb_build_array(finding) || coalesce(finding->'further', '[]'))
+                        AS (verdict text, reason text, detail text, remedy text))
+             WITH ORDINALITY f (verdict, reason, detail, remedy, rank);
+END $$;
+COMMENT ON FUNCTION outbox.source_sidecar_findings IS 'what the sidecar has last found, for outbox.health()';
+
+-- A sidecar that works takes a request within two seconds.
+CREATE OR REPLACE FUNCTION outbox.source_request_findings()
+RETURNS TABLE (verdict text, reason text, detail text, remedy text)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'warning', 'request_waiting',
+               format('requests that no sidecar has carried out: %s; the oldest is from %s', count(*),
+                      min(q.requested_at)),
+               'Start a sidecar, or resolve the other findings. To list the requests, run '
+               'SELECT * FROM outbox.requests WHERE state = ''waiting''; -- See docs/failures.md, "Request waits".'
+        FROM outbox.source_request q WHERE q.state = 'waiting'
+        HAVING min(q.requested_at) < clock_timestamp() - interval '5 s';
+END $$;
+COMMENT ON FUNCTION outbox.source_request_findings IS 'requests that wait for a sidecar, for outbox.health()';

@@ -1,0 +1,149 @@
+# A replay outlasts the sidecar that has begun it. It ends whole and in order, or health says that it cannot.
+
+use strict;
+use warnings;
+
+use OutboxBridge;
+use OutboxHealth qw(remedy_statements);
+use OutboxReplay;
+use OutboxRequests;
+use OutboxSource;
+use OutboxTest;
+use Test::More;
+
+my $nats = OutboxNats->start;
+my $source = new_source('source');
+my ($first, $second, $third, $fourth) = map { new_cluster($_, nats => $nats) } qw(first second third fourth);
+my $active;
+
+sub job { return on_call("SELECT $_[1] FROM outbox.replays WHERE batch_id = '$_[0]'") }
+
+sub wait_progress
+{
+	my ($id) = @_;
+	my $done = job($id, 'done') || 0;
+
+	return wait_on_call("SELECT state = 'running' AND done > $done FROM outbox.replays WHERE batch_id = '$id'");
+}
+
+# $mode is "fast" for a deploy, and "immediate" for a crash.
+sub replace_by
+{
+	my ($next, $mode) = @_;
+
+	if ($active)
+	{
+		$active->stop($mode);
+		end_lease($source) if $mode eq 'immediate';
+	}
+	$active = $next;
+	$active->start if !$active->{_pid};
+	bridge_to($active, 'postgres', $source);
+	return wait_bridge($active, 'postgres', q{state = 'active'});
+}
+
+sub write_events
+{
+	source_sql($source, 'app',
+		"SELECT count(outbox.enqueue('order', (i % 7)::text, '$_[0]', to_jsonb(i))) FROM generate_series(1, $_[1]) i");
+	return wait_finished($source);
+}
+
+sub is_whole
+{
+	my ($id, $stream, $originals, $name) = @_;
+
+	outcome_of($id);
+	is_deeply(
+		[ job($id, 'state, done, total, last_error'), replay_problems($nats, $stream, $id, $originals, prefix => "\L$stream.") ],
+		[ sprintf('done|%1$d|%1$d|', scalar(@$originals)) ], $name);
+	return;
+}
+
+use_source($source);
+replace_by($first);
+write_events('early', 30);
+my $middle = on_call('SELECT now()');
+write_events('late', 370);
+
+# ------------------------------------------------------------ deploys and crashes
+
+my @originals = $nats->dump('OUTBOX');
+my $all = ask(q{replay(target_stream => 'ALL', target_prefix => 'all', rate => 30)});
+my $cancelled = ask(q{replay(target_stream => 'CANCELLED', target_prefix => 'cancelled', rate => 100)});
+my $local = start_replay($first, 'postgres',
+	"from_time => '$middle', target_stream => 'LOCAL', target_prefix => 'local', rate => 30");
+
+wait_progress($_) foreach ($all, $local);
+ask("replay_cancel('$cancelled')");
+is(outcome_of($cancelled), 'cancelled||', 'one of three replays is cancelled');
+write_events('after_the_request', 5);
+
+replace_by($second, 'fast');
+ok(wait_progress($all), 'a replay goes on after a deploy');
+replace_by($third, 'immediate');
+ok(wait_progress($all), 'and after a crash that loses the volume');
+replace_by($first, 'immediate');
+ok(wait_progress($all), 'and on its first sidecar, which has an older state of it');
+replace_by($second, 'fast');
+is_whole($all, 'ALL', \@originals, 'it ends with each event once, and in order');
+is_whole($local, 'LOCAL', [ @originals[ 30 .. 399 ] ], 'so does one that was begun on a sidecar');
+
+is(job($cancelled, 'state'), 'cancelled', 'the cancelled one has not gone on');
+replace_by($fourth, 'fast');
+is(outcome("replay_resume('$cancelled')"), 'done|true|', 'a sidecar that has never seen it can resume it');
+is_whole($cancelled, 'CANCELLED', \@originals, 'and it ends whole');
+is(outcome("replay_cancel('$all')"), 'done|false|', 'that sidecar also knows that a replay is done');
+
+$nats->api('STREAM.DELETE.ALL', '');
+replace_by($third, 'fast');
+ok(wait_replay($third, 'postgres', $all, 'done'), 'a sidecar that had it running learns that it is done');
+ok(never_within(2, sub { $nats->info('ALL') }), 'and sends nothing again');
+
+# -------------------------------------------------- before the first event is sent
+
+my $middle_position = attribute($originals[199], 'sequence');
+
+replace_by($first, 'fast');
+outcome('pause()');
+my $unplanned = ask(q{replay(event_type => 'early', target_stream => 'UNPLANNED', target_prefix => 'unplanned')});
+my $part = start_replay($first, 'postgres',
+	"from_position => $middle_position, to_position => 300, target_stream => 'PART', target_prefix => 'part'");
+my $query = start_replay($first, 'postgres',
+	q{query => 'SELECT * FROM outbox.log /* secret */', target_stream => 'QUERY', target_prefix => 'query'});
+
+wait_on_call(q{SELECT count(*) = 3 FROM outbox.requests WHERE state = 'running'});
+is(source_sql($source, 'owner', q{SELECT count(*) FROM outbox.source_request WHERE position('secret' IN outcome) > 0}),
+	0, 'the source does not learn a query');
+replace_by($second, 'immediate');
+outcome('resume()');
+is_whole($unplanned, 'UNPLANNED', [ @originals[ 0 .. 29 ] ], 'a successor plans a request that has not begun');
+is_whole($part, 'PART', [ @originals[ 199 .. 299 ] ], 'and keeps to the positions of a replay that has them');
+
+# ------------------------------------------------------- replays that cannot go on
+
+like(outcome_of($query), qr/^stopped\|\|.*only the sidecar that began it/, 'it cannot go on with a query');
+my $remedy = finding('replay_stopped');
+like($remedy, qr/^Start a new replay/, 'health says so');
+on_call(join(' ', remedy_statements($remedy)));
+is(outcome_of(ask('resume()')) && job($query, 'state'), 'cancelled', 'and its remedy gives the replay up');
+
+my $refused = ask(q{replay(from_position => 1, target_stream => 'REFUSED', target_prefix => 'refused')});
+like(outcome_of($refused), qr/^stopped\|\|other sidecars may have published .* Give from_position/,
+	'a request that outbox.replay() refuses has that error, with its hint');
+is($nats->info('REFUSED'), undef, 'and sends nothing');
+outcome("replay_cancel('$refused')");
+
+my $trimmed = ask(q{replay(target_stream => 'TRIMMED', target_prefix => 'trimmed', rate => 10)});
+wait_progress($trimmed);
+$second->stop;
+source_sql($source, 'owner', q{
+	SELECT outbox.source_trim(r, '0', NULL) FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1});
+undef $active;
+replace_by($fourth);
+like(outcome_of($trimmed), qr/^stopped\|\|the source has removed events before they were sent/,
+	'a replay stops if the source has lost its events meanwhile');
+ok(wait_on_call("SELECT count(*) = 1 FROM outbox.health() WHERE reason = 'replay_stopped' AND detail ~ '$trimmed'"),
+	'and health says so');
+
+done_testing();
