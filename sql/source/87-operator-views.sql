@@ -15,7 +15,8 @@ SELECT q.request_id AS batch_id,
        q.requested_by, q.requested_at, coalesce(j.source, 'log') AS source, NULL::text AS source_text,
        j.subject, j.event_type, j.aggregate_type, j.aggregate_id,
        nullif(coalesce(j.takeover_from_time, j.from_time), '-infinity') AS from_time,
-       nullif(j.to_time, 'infinity') AS to_time, j.from_position, j.to_position, NULL::text AS target_url,
+       nullif(j.to_time, 'infinity') AS to_time, j.from_position,
+       greatest(j.to_position, j.takeover_position) AS to_position, NULL::text AS target_url,
        j.target_stream, j.target_prefix, j.rate, j.total, coalesce(j.done, 0) AS done,
        coalesce(j.repeated, 0) AS repeated, coalesce(j.runs, 0) AS runs,
        coalesce(j.position_reached, 0) AS position_reached, j.time_reached, j.last_error, j.started_at, j.updated_at,
@@ -24,9 +25,9 @@ FROM outbox.source_request q,
      jsonb_to_record(coalesce(outbox.source_json(q.outcome), outbox.source_json(q.call)->'arguments')) j (
          source text, subject text, event_type text, aggregate_type text, aggregate_id text, from_time timestamptz,
          takeover_from_time timestamptz, to_time timestamptz, from_position bigint, to_position bigint,
-         target_stream text, target_prefix text, rate integer, total bigint, done bigint, repeated bigint,
-         runs integer, position_reached bigint, time_reached timestamptz, last_error text, started_at timestamptz,
-         updated_at timestamptz, finished_at timestamptz, not_due bigint, note text)
+         takeover_position bigint, target_stream text, target_prefix text, rate integer, total bigint, done bigint,
+         repeated bigint, runs integer, position_reached bigint, time_reached timestamptz, last_error text,
+         started_at timestamptz, updated_at timestamptz, finished_at timestamptz, not_due bigint, note text)
 WHERE q.action = 'replay';
 COMMENT ON VIEW outbox.replays IS 'one row for each replay, wherever it was begun';
 

@@ -29,8 +29,9 @@ BEGIN
                                                       l.stream), ' ') END,
                           string_agg(format('SELECT outbox.forget_loss(%L);', l.stream), ' '))
             FROM (SELECT DISTINCT stream FROM outbox.stream_loss) l)
-        ELSE 'This is a fault within the sidecar, so restart it. If the finding remains, start one with an empty '
-             'directory instead. If you need its archive or its subscriptions, follow its own health report.' END,
+        ELSE 'This concerns the sidecar''s own database. If that has an archive, subscriptions or events of its own, '
+             'get the remedy there with outbox-sidecar --check. Otherwise resolve the other findings first, and then '
+             'replace the sidecar by one with an empty directory.' END,
         link);
 END $$;
 COMMENT ON FUNCTION outbox.source_remedy IS 'the remedy for a finding of the sidecar, for whoever has only the source';
@@ -41,7 +42,8 @@ LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN QUERY
         SELECT f.verdict, f.reason,
-               concat(format('the sidecar (%s) says: %s', sidecar, f.detail), CASE f.rank WHEN 1 THEN '; ' || backlog END),
+               format('the sidecar (%s) says: %s', sidecar, f.detail)
+               || CASE f.rank WHEN 1 THEN '; ' || backlog ELSE '' END,
                outbox.source_remedy(f.reason, f.remedy)
         FROM ROWS FROM (jsonb_to_recordset(jsonb_build_array(finding) || coalesce(finding->'further', '[]'))
                         AS (verdict text, reason text, detail text, remedy text))

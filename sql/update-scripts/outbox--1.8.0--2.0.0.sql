@@ -1301,7 +1301,7 @@ COMMENT ON COLUMN outbox.pauses.paused_at IS 'when the pause began';
 CREATE FUNCTION outbox.check_pause(subject text) RETURNS void
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF subject = '' OR subject ~ '[[:space:]]' OR subject ~ E'(^|\\.)(\\.|$)' OR subject ~ '>.'
+    IF subject = '' OR subject ~ E'\\s' OR subject ~ E'(^|\\.)(\\.|$)' OR subject ~ '>.'
         OR subject ~ '[^.][*>]' OR subject ~ '[*][^.]' THEN
         RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a subject', subject),
             DETAIL = 'Tokens are separated by dots; "*" stands for one token, ">" as the last one for all that follow.';
@@ -1846,6 +1846,21 @@ INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'verify_archive');
 
 -- ---- sql/install/replay/jobs.sql
 
+CREATE OR REPLACE VIEW outbox.replays AS
+SELECT j.batch_id, j.state, j.requested_by, j.requested_at, j.source,
+       CASE WHEN (SELECT r.rolsuper FROM pg_catalog.pg_roles r WHERE r.rolname = current_user)
+            THEN CASE j.source WHEN 'clickhouse' THEN pg_catalog.regexp_replace(j.source_text, '//.*@', '//***@') ELSE j.source_text END END AS source_text,
+       j.subject, j.event_type, j.aggregate_type, j.aggregate_id,
+       nullif(coalesce(j.takeover_from_time, j.from_time), '-infinity') AS from_time,
+       nullif(j.to_time, 'infinity') AS to_time, j.from_position,
+       greatest(j.to_position, j.takeover_position) AS to_position,
+       pg_catalog.regexp_replace(j.target_url, '//[^,]*@', '//***@', 'g') AS target_url,
+       coalesce(j.target_stream, CASE WHEN NOT EXISTS (SELECT FROM outbox.routing) THEN pg_catalog.current_setting('outbox.stream') END) AS target_stream, j.target_prefix, j.rate,
+       j.total, j.done, j.repeated, j.runs, j.position_reached, j.time_reached,
+       CASE WHEN (SELECT r.rolsuper FROM pg_catalog.pg_roles r WHERE r.rolname = current_user) THEN j.last_error
+            ELSE outbox.without_source_text(j.last_error) END AS last_error,
+       j.started_at, j.updated_at, j.finished_at, j.not_due, j.note
+FROM outbox.replay_job j;
 COMMENT ON COLUMN outbox.replays.batch_id IS 'the id that outbox.replay() returned, sent as x-replay-batch-id';
 COMMENT ON COLUMN outbox.replays.state IS 'queued, running, done, stopped (see last_error), cancelled';
 COMMENT ON COLUMN outbox.replays.requested_by IS 'the session user who requested the replay';
@@ -1950,7 +1965,7 @@ BEGIN
         RAISE invalid_parameter_value USING MESSAGE = 'aggregate_id needs aggregate_type',
             DETAIL = 'Ids are unique within a type only.';
     END IF;
-    IF subject !~ E'^(\\*|[^\\s.*>]+)(\\.(\\*|[^\\s.*>]+))*(\\.>)?$' AND subject <> '>' THEN
+    IF subject !~ E'^(\\*|[^\\s.*>]+)(\\.(\\*|[^\\s.*>]+))*(\\.>|)$' AND subject <> '>' THEN
         RAISE invalid_parameter_value USING MESSAGE = format('subject "%s" is not a valid pattern', subject),
             DETAIL = 'Tokens between dots are text without blanks, or "*"; the last one may be ">".';
     END IF;
@@ -4501,7 +4516,8 @@ BEGIN
         RAISE object_not_in_prerequisite_state USING
             MESSAGE = 'the source was set back during the replay; start a new replay when the sidecar has caught up';
     END IF;
-    IF wanted = 'survey' AND (job.subject IS NOT NULL OR outbox.has_published(job.takeover_position)) THEN
+    IF wanted = 'survey' AND (job.subject IS NOT NULL OR outbox.has_published(
+        least(job.takeover_position, job.to_position))) THEN
         wanted := 'details';
     END IF;
     conninfo := bridge.conninfo;
@@ -4514,6 +4530,27 @@ BEGIN
         'event_type', encode(convert_to(job.event_type, 'UTF8'), 'hex'),
         'by_aggregate', job.takeover_by_aggregate));
 END $$;
+CREATE OR REPLACE FUNCTION outbox.takeover_counts(job outbox.replay_job, answer jsonb)
+RETURNS TABLE (event_type text, events bigint, bytes bigint, first_position bigint, last_position bigint,
+               first_time timestamptz, last_time timestamptz)
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+    SELECT outbox.from_hex(g.event_type), sum(g.events)::bigint, sum(g.bytes)::bigint,
+           min(g.first_position), max(coalesce(g.last_position, g.first_position)),
+           min(g.first_time), max(coalesce(g.last_time, g.first_time))
+    FROM jsonb_to_recordset(nullif(answer->'groups', 'null')) g (
+        event_type text, events bigint, bytes bigint, first_position bigint, last_position bigint,
+        first_time timestamptz, last_time timestamptz,
+        event_id uuid, occurred_at timestamptz, aggregate_type text, aggregate_id text, subject text)
+    WHERE CASE
+        WHEN g.event_id IS NULL THEN true
+        WHEN job.subject IS NOT NULL AND outbox.subject_matches(job.subject, outbox.subject_of(
+            outbox.from_hex(g.aggregate_type), outbox.from_hex(g.aggregate_id), outbox.from_hex(g.event_type),
+            outbox.from_hex(g.subject))) IS NOT TRUE THEN false
+        ELSE NOT EXISTS (
+            SELECT FROM outbox.logged_copy(g.event_id, g.occurred_at, g.first_position,
+                                           least(job.takeover_position, job.to_position))) END
+    GROUP BY 1
+$$;
 CREATE OR REPLACE FUNCTION outbox.report_horizon(
     job outbox.replay_job, gap outbox.bridge_gap, whole_from timestamptz, lack text, only_warn boolean)
 RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
@@ -4633,7 +4670,8 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan =
         first_position bigint, first_time timestamptz, event_id uuid, occurred_at timestamptz,
         aggregate_type text, aggregate_id text, event_type text, subject text)
     WHERE g.first_position <@ positions AND NOT EXISTS (
-        SELECT FROM outbox.logged_copy(g.event_id, g.occurred_at, g.first_position, job.takeover_position))
+        SELECT FROM outbox.logged_copy(g.event_id, g.occurred_at, g.first_position,
+                                       least(job.takeover_position, job.to_position)))
 $$;
 COMMENT ON FUNCTION outbox.repeats_in_answer IS
 'the events of a source''s answer at these positions that the log lacks';
@@ -4656,12 +4694,13 @@ BEGIN
     whole.to_time := 'infinity';
     RETURN (
         WITH repeated AS (
-            SELECT * FROM outbox.repeats_in_log(whole, positions)
+            -- A job that takes nothing from the log has the source's times for all events.
+            SELECT * FROM outbox.repeats_in_log(whole, positions) WHERE job.to_position > 0
             UNION ALL
             SELECT * FROM outbox.repeats_in_source(whole, positions) WHERE job.takeover_position IS NOT NULL),
         judged AS (
             SELECT r.position, r.aggregate_type, r.aggregate_id,
-                   r.position <= job.to_position AND r.created_at <= job.to_time
+                   r.position <= greatest(job.to_position, job.takeover_position) AND r.created_at <= job.to_time
                    AND (job.event_type IS NULL OR r.event_type = job.event_type)
                    AND (job.subject IS NULL OR outbox.subject_matches(job.subject, CASE
                             WHEN subject_is_type THEN r.event_type
@@ -4769,7 +4808,7 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     FROM jsonb_populate_record(NULL::outbox.replay_job, asked->'arguments') a
 $$;
 COMMENT ON FUNCTION outbox.requested_replay IS 'the record of a job that an operator of the source has asked for';
-CREATE FUNCTION outbox.adopt_replay(saved jsonb) RETURNS void
+CREATE FUNCTION outbox.take_up_replay(saved jsonb) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     job outbox.replay_job := jsonb_populate_record(
@@ -4787,7 +4826,7 @@ BEGIN
             job.position_reached := greatest(job.position_reached, job.from_position - 1);
         END IF;
         job.has_start := true;
-        job.takeover_position := nullif(job.to_position, 0);
+        job.takeover_position := nullif(greatest(job.takeover_position, job.to_position), 0);
         job.takeover_from_time := coalesce(job.takeover_from_time, job.from_time);
         job.ranges := ARRAY(SELECT r.generation FROM outbox.ring r);
     END IF;
@@ -4798,7 +4837,7 @@ BEGIN
     ON CONFLICT (batch_id) DO UPDATE SET step = excluded.step;
     PERFORM outbox.tell_replayers();
 END $$;
-COMMENT ON FUNCTION outbox.adopt_replay IS 'makes a job of the source''s record of a replay';
+COMMENT ON FUNCTION outbox.take_up_replay IS 'makes a job of the source''s record of a replay';
 CREATE FUNCTION outbox.take_over_replays(records jsonb) RETURNS void
 LANGUAGE plpgsql VOLATILE STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -4806,19 +4845,42 @@ DECLARE
 BEGIN
     PERFORM outbox.restart_workers(), outbox.tell_replayers();
     FOR saved IN SELECT outbox.from_hex(r) FROM jsonb_array_elements_text(records) r LOOP
-        PERFORM outbox.adopt_replay(saved);
+        PERFORM outbox.take_up_replay(saved);
         UPDATE outbox.replay_job j SET state = s.state, last_error = s.last_error, finished_at = s.finished_at
         FROM jsonb_populate_record(NULL::outbox.replay_job, saved) s
         WHERE j.batch_id = s.batch_id AND j.state NOT IN ('done', s.state);
     END LOOP;
 END $$;
 COMMENT ON FUNCTION outbox.take_over_replays IS 'for the bridge''s worker: goes on with the replays of the source';
+CREATE FUNCTION outbox.plan_from_source(job outbox.replay_job) RETURNS outbox.replay_job
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    asked CONSTANT outbox.replay_job := job;
+    horizon record := outbox.ask_horizon(job);
+BEGIN
+    IF horizon.whole_from = 'infinity' THEN
+        RAISE no_data_found USING MESSAGE = 'the replay needs the events of the source', DETAIL = horizon.lack;
+    ELSIF horizon.whole_from > job.from_time THEN
+        RETURN NULL;
+    END IF;
+    PERFORM outbox.report_rewind(b.rewound_at, false) FROM outbox.bridge_source b WHERE b.rewound_at >= job.from_time;
+    job.to_position := 0;
+    job.takeover_position := pg_sequence_last_value('outbox.position');
+    job.takeover_from_time := job.from_time;
+    job.takeover_by_aggregate := horizon.by_aggregate;
+    PERFORM outbox.report_overtaking(outbox.overtaking_position(job, false), false,
+                                     'Replay whole aggregates: ' || outbox.unfiltered_replay(asked));
+    RETURN job;
+END $$;
+COMMENT ON FUNCTION outbox.plan_from_source IS 'plans a replay by the times at which its events were enqueued';
 CREATE FUNCTION outbox.plan_handed_replay(batch_id uuid) RETURNS SETOF outbox.replay_job
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
     step text := (SELECT h.step FROM outbox.handed_replay h WHERE h.batch_id = batch_id);
     job outbox.replay_job := (SELECT j FROM outbox.replay_job j WHERE j.batch_id = batch_id);
+    has_positions boolean := job.to_position < 9223372036854775807 OR job.from_position <> 1
+                             OR job.has_start AND job.from_time = '-infinity';
     detail text;
     hint text;
 BEGIN
@@ -4831,10 +4893,9 @@ BEGIN
     END IF;
     BEGIN
         PERFORM outbox.check_replay(job, 0);
-        job := outbox.plan_replay(
-            job, only_warn => false,
-            has_positions => job.to_position < 9223372036854775807 OR job.from_position <> 1
-                             OR job.has_start AND job.from_time = '-infinity');
+        job := coalesce(
+            CASE WHEN job.to_time < job.requested_at AND NOT has_positions THEN outbox.plan_from_source(job) END,
+            outbox.plan_replay(job, has_positions, only_warn => false));
     EXCEPTION WHEN no_data_found OR object_not_in_prerequisite_state THEN
         GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL, hint = PG_EXCEPTION_HINT;
         RAISE USING ERRCODE = SQLSTATE, MESSAGE = outbox.whole_error(SQLERRM, detail, hint);
@@ -4920,10 +4981,10 @@ BEGIN
         BEGIN
             asked := outbox.from_hex(r.call);
             IF r.action = 'replay' THEN
-                PERFORM outbox.adopt_replay(outbox.requested_replay(r.request_id, asked));
+                PERFORM outbox.take_up_replay(outbox.requested_replay(r.request_id, asked));
                 CONTINUE;
             END IF;
-            PERFORM outbox.adopt_replay(outbox.from_hex(r.job)::jsonb) WHERE r.job IS NOT NULL;
+            PERFORM outbox.take_up_replay(outbox.from_hex(r.job)::jsonb) WHERE r.job IS NOT NULL;
             INSERT INTO outbox.bridge_call
             SELECT r.request_id, r.action, 'done', jsonb_build_object('result', result)
             FROM outbox.bridge_call_for(r.action, asked->'arguments', asked->>'requested_by') result;

@@ -43,6 +43,7 @@ typedef struct OutboxReplayJob
 	int64		ahead;			/* of the run before: they are repeated now */
 	int64		reached;
 	char	   *stored;			/* what the streams have acknowledged to earlier runs */
+	bool needs_plan; /* a sidecar has taken it from its source; see outbox_replay_plan() */
 } OutboxReplayJob;
 
 /* What a run writes into the row. */

@@ -404,10 +404,13 @@ replay_one(OutboxJobWorker *worker)
 	ereport(LOG,
 			(errmsg("outbox replay %s begins after position %lld", worker->job.id, (long long) worker->job.reached)));
 	(void) outbox_replay_prepare(worker);
-	/* Without the lease, a sidecar would refuse the plan. */
-	if (!wait_for_turn(&replay.run))
-		return;
-	outbox_replay_plan(&worker->job);
+	if (worker->job.needs_plan)
+	{
+		/* Without the lease, a sidecar would refuse the plan. */
+		if (!wait_for_turn(&replay.run))
+			return;
+		outbox_replay_plan(&worker->job);
+	}
 	state = outbox_replay_send(NULL, 0);
 	if (state != NULL)
 		finish(worker, state, NULL);

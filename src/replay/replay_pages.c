@@ -234,7 +234,7 @@ static void
 leave_out_logged(const OutboxReplayJob *job, OutboxReplayPage *page)
 {
 	Oid type = INT8OID;
-	Datum up_to = Int64GetDatum(job->takeover_position);
+	Datum up_to = Int64GetDatum(Min(job->takeover_position, job->to_position));
 
 	outbox_spi_run("SELECT WHERE outbox.has_published($1)", 1, &type, &up_to);
 	if (SPI_processed == 0 || page->count == 0)

@@ -114,6 +114,7 @@ outbox_replay_takeover_open(const OutboxReplayJob *job, OutboxDatabase *database
 	outbox_replay_filter_of(job, &source->filter);
 	/* Events that were enqueued on a spare can make its gap begin after the positions of other sidecars. */
 	source->filter.from_position = 0;
+	source->filter.to_position = job->takeover_position;
 	source->log = outbox_replay_log_open(job, database, envelope, behind);
 	source->page.memory = AllocSetContextCreate(memory, "outbox replay page", ALLOCSET_DEFAULT_SIZES);
 	source->page.reached = behind;

@@ -72,10 +72,10 @@ BEGIN
         BEGIN
             asked := outbox.from_hex(r.call);
             IF r.action = 'replay' THEN
-                PERFORM outbox.adopt_replay(outbox.requested_replay(r.request_id, asked));
+                PERFORM outbox.take_up_replay(outbox.requested_replay(r.request_id, asked));
                 CONTINUE;
             END IF;
-            PERFORM outbox.adopt_replay(outbox.from_hex(r.job)::jsonb) WHERE r.job IS NOT NULL;
+            PERFORM outbox.take_up_replay(outbox.from_hex(r.job)::jsonb) WHERE r.job IS NOT NULL;
             INSERT INTO outbox.bridge_call
             SELECT r.request_id, r.action, 'done', jsonb_build_object('result', result)
             FROM outbox.bridge_call_for(r.action, asked->'arguments', asked->>'requested_by') result;

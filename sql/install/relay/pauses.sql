@@ -22,7 +22,7 @@ SELECT pg_catalog.pg_extension_config_dump('outbox.pauses', '');
 CREATE FUNCTION outbox.check_pause(subject text) RETURNS void
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF subject = '' OR subject ~ '[[:space:]]' OR subject ~ E'(^|\\.)(\\.|$)' OR subject ~ '>.'
+    IF subject = '' OR subject ~ E'\\s' OR subject ~ E'(^|\\.)(\\.|$)' OR subject ~ '>.'
         OR subject ~ '[^.][*>]' OR subject ~ '[*][^.]' THEN
         RAISE invalid_parameter_value USING MESSAGE = format('"%s" is not a subject', subject),
             DETAIL = 'Tokens are separated by dots; "*" stands for one token, ">" as the last one for all that follow.';

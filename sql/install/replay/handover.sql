@@ -35,7 +35,7 @@ COMMENT ON FUNCTION outbox.requested_replay IS 'the record of a job that an oper
 
 -- A job of this sidecar's own stays unless the record has come further. Whatever a record says, its job reads only
 -- the log and the source, and sends only to outbox.nats_url.
-CREATE FUNCTION outbox.adopt_replay(saved jsonb) RETURNS void
+CREATE FUNCTION outbox.take_up_replay(saved jsonb) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     job outbox.replay_job := jsonb_populate_record(
@@ -53,7 +53,7 @@ BEGIN
             job.position_reached := greatest(job.position_reached, job.from_position - 1);
         END IF;
         job.has_start := true;
-        job.takeover_position := nullif(job.to_position, 0);
+        job.takeover_position := nullif(greatest(job.takeover_position, job.to_position), 0);
         job.takeover_from_time := coalesce(job.takeover_from_time, job.from_time);
         job.ranges := ARRAY(SELECT r.generation FROM outbox.ring r);
     END IF;
@@ -64,7 +64,7 @@ BEGIN
     ON CONFLICT (batch_id) DO UPDATE SET step = excluded.step;
     PERFORM outbox.tell_replayers();
 END $$;
-COMMENT ON FUNCTION outbox.adopt_replay IS 'makes a job of the source''s record of a replay';
+COMMENT ON FUNCTION outbox.take_up_replay IS 'makes a job of the source''s record of a replay';
 
 -- The source decides whether a job goes on, unless this sidecar has finished it. A worker from before the takeover
 -- would write its old figures, so it must end.
@@ -75,13 +75,37 @@ DECLARE
 BEGIN
     PERFORM outbox.restart_workers(), outbox.tell_replayers();
     FOR saved IN SELECT outbox.from_hex(r) FROM jsonb_array_elements_text(records) r LOOP
-        PERFORM outbox.adopt_replay(saved);
+        PERFORM outbox.take_up_replay(saved);
         UPDATE outbox.replay_job j SET state = s.state, last_error = s.last_error, finished_at = s.finished_at
         FROM jsonb_populate_record(NULL::outbox.replay_job, saved) s
         WHERE j.batch_id = s.batch_id AND j.state NOT IN ('done', s.state);
     END LOOP;
 END $$;
 COMMENT ON FUNCTION outbox.take_over_replays IS 'for the bridge''s worker: goes on with the replays of the source';
+
+-- The log knows when it has read an event, which can be hours after that was enqueued. So a request with an end in
+-- the past takes all its events from the source, and none from the log. The result is null if the source lacks some.
+CREATE FUNCTION outbox.plan_from_source(job outbox.replay_job) RETURNS outbox.replay_job
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    asked CONSTANT outbox.replay_job := job;
+    horizon record := outbox.ask_horizon(job);
+BEGIN
+    IF horizon.whole_from = 'infinity' THEN
+        RAISE no_data_found USING MESSAGE = 'the replay needs the events of the source', DETAIL = horizon.lack;
+    ELSIF horizon.whole_from > job.from_time THEN
+        RETURN NULL;
+    END IF;
+    PERFORM outbox.report_rewind(b.rewound_at, false) FROM outbox.bridge_source b WHERE b.rewound_at >= job.from_time;
+    job.to_position := 0;
+    job.takeover_position := pg_sequence_last_value('outbox.position');
+    job.takeover_from_time := job.from_time;
+    job.takeover_by_aggregate := horizon.by_aggregate;
+    PERFORM outbox.report_overtaking(outbox.overtaking_position(job, false), false,
+                                     'Replay whole aggregates: ' || outbox.unfiltered_replay(asked));
+    RETURN job;
+END $$;
+COMMENT ON FUNCTION outbox.plan_from_source IS 'plans a replay by the times at which its events were enqueued';
 
 -- Planning can read much of the log and the source, so the job's worker does it, and not the bridge.
 -- The rows are changed last, because the bridge may need them meanwhile.
@@ -91,6 +115,8 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     step text := (SELECT h.step FROM outbox.handed_replay h WHERE h.batch_id = batch_id);
     job outbox.replay_job := (SELECT j FROM outbox.replay_job j WHERE j.batch_id = batch_id);
+    has_positions boolean := job.to_position < 9223372036854775807 OR job.from_position <> 1
+                             OR job.has_start AND job.from_time = '-infinity';
     detail text;
     hint text;
 BEGIN
@@ -103,10 +129,9 @@ BEGIN
     END IF;
     BEGIN
         PERFORM outbox.check_replay(job, 0);
-        job := outbox.plan_replay(
-            job, only_warn => false,
-            has_positions => job.to_position < 9223372036854775807 OR job.from_position <> 1
-                             OR job.has_start AND job.from_time = '-infinity');
+        job := coalesce(
+            CASE WHEN job.to_time < job.requested_at AND NOT has_positions THEN outbox.plan_from_source(job) END,
+            outbox.plan_replay(job, has_positions, only_warn => false));
     EXCEPTION WHEN no_data_found OR object_not_in_prerequisite_state THEN
         GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL, hint = PG_EXCEPTION_HINT;
         RAISE USING ERRCODE = SQLSTATE, MESSAGE = outbox.whole_error(SQLERRM, detail, hint);

@@ -41,7 +41,8 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan =
         first_position bigint, first_time timestamptz, event_id uuid, occurred_at timestamptz,
         aggregate_type text, aggregate_id text, event_type text, subject text)
     WHERE g.first_position <@ positions AND NOT EXISTS (
-        SELECT FROM outbox.logged_copy(g.event_id, g.occurred_at, g.first_position, job.takeover_position))
+        SELECT FROM outbox.logged_copy(g.event_id, g.occurred_at, g.first_position,
+                                       least(job.takeover_position, job.to_position)))
 $$;
 COMMENT ON FUNCTION outbox.repeats_in_answer IS
 'the events of a source''s answer at these positions that the log lacks';
@@ -67,12 +68,13 @@ BEGIN
     whole.to_time := 'infinity';
     RETURN (
         WITH repeated AS (
-            SELECT * FROM outbox.repeats_in_log(whole, positions)
+            -- A job that takes nothing from the log has the source's times for all events.
+            SELECT * FROM outbox.repeats_in_log(whole, positions) WHERE job.to_position > 0
             UNION ALL
             SELECT * FROM outbox.repeats_in_source(whole, positions) WHERE job.takeover_position IS NOT NULL),
         judged AS (
             SELECT r.position, r.aggregate_type, r.aggregate_id,
-                   r.position <= job.to_position AND r.created_at <= job.to_time
+                   r.position <= greatest(job.to_position, job.takeover_position) AND r.created_at <= job.to_time
                    AND (job.event_type IS NULL OR r.event_type = job.event_type)
                    AND (job.subject IS NULL OR outbox.subject_matches(job.subject, CASE
                             WHEN subject_is_type THEN r.event_type

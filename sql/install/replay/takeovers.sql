@@ -28,7 +28,8 @@ BEGIN
         RAISE object_not_in_prerequisite_state USING
             MESSAGE = 'the source was set back during the replay; start a new replay when the sidecar has caught up';
     END IF;
-    IF wanted = 'survey' AND (job.subject IS NOT NULL OR outbox.has_published(job.takeover_position)) THEN
+    IF wanted = 'survey' AND (job.subject IS NOT NULL OR outbox.has_published(
+        least(job.takeover_position, job.to_position))) THEN
         wanted := 'details';
     END IF;
     conninfo := bridge.conninfo;
@@ -87,7 +88,8 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan =
             outbox.from_hex(g.aggregate_type), outbox.from_hex(g.aggregate_id), outbox.from_hex(g.event_type),
             outbox.from_hex(g.subject))) IS NOT TRUE THEN false
         ELSE NOT EXISTS (
-            SELECT FROM outbox.logged_copy(g.event_id, g.occurred_at, g.first_position, job.takeover_position)) END
+            SELECT FROM outbox.logged_copy(g.event_id, g.occurred_at, g.first_position,
+                                           least(job.takeover_position, job.to_position))) END
     GROUP BY 1
 $$;
 COMMENT ON FUNCTION outbox.takeover_counts IS

@@ -55,7 +55,9 @@ sub is_whole
 
 	outcome_of($id);
 	is_deeply(
-		[ job($id, 'state, done, total, last_error'), replay_problems($nats, $stream, $id, $originals, prefix => "\L$stream.") ],
+		[   job($id, 'state, done, total, last_error'),
+			replay_problems($nats, $stream, $id, $originals, prefix => "\L$stream.")
+		],
 		[ sprintf('done|%1$d|%1$d|', scalar(@$originals)) ], $name);
 	return;
 }
@@ -120,6 +122,27 @@ outcome('resume()');
 is_whole($unplanned, 'UNPLANNED', [ @originals[ 0 .. 29 ] ], 'a successor plans a request that has not begun');
 is_whole($part, 'PART', [ @originals[ 199 .. 299 ] ], 'and keeps to the positions of a replay that has them');
 
+# -------------------------------------------- the times are those of the source
+
+$second->stop;
+undef $active;
+my @times = map {
+	source_sql($source, 'app',
+		"SELECT count(outbox.enqueue('order', (i % 7)::text, '$_', to_jsonb(i))) FROM generate_series(1, 60) i");
+	on_call('SELECT now()')
+} qw(before_the_range in_the_range after_the_range);
+replace_by($second);
+wait_finished($source);
+my @in_range = grep { attribute($_, 'type') eq 'in_the_range' } $nats->dump('OUTBOX');
+my $range = "from_time => '$times[0]', to_time => '$times[1]'";
+
+is_whole(ask("replay($range, subject => 'outbox.order.>', target_stream => 'RANGE', target_prefix => 'range')"),
+	'RANGE', \@in_range, 'a range has the events that were enqueued in it, although the sidecar has read them later');
+my $handed = ask("replay($range, target_stream => 'HANDED', target_prefix => 'handed', rate => 20)");
+wait_progress($handed);
+replace_by($third, 'fast');
+is_whole($handed, 'HANDED', \@in_range, 'also after a deploy');
+
 # ------------------------------------------------------- replays that cannot go on
 
 like(outcome_of($query), qr/^stopped\|\|.*only the sidecar that began it/, 'it cannot go on with a query');
@@ -136,7 +159,7 @@ outcome("replay_cancel('$refused')");
 
 my $trimmed = ask(q{replay(target_stream => 'TRIMMED', target_prefix => 'trimmed', rate => 10)});
 wait_progress($trimmed);
-$second->stop;
+$third->stop;
 source_sql($source, 'owner', q{
 	SELECT outbox.source_trim(r, '0', NULL) FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1});
 undef $active;

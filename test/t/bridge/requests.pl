@@ -20,7 +20,7 @@ sub published
 {
 	my ($aggregate) = @_;
 
-	return join(' ', map { attribute($_, 'type') } grep { attribute($_, 'subject') eq $aggregate } $nats->dump('OUTBOX'));
+	return join(' ', map { attribute($_, 'type') } $nats->dump('OUTBOX', "outbox.order.$aggregate.>"));
 }
 
 # The sidecar refuses such an event, and a redrive overrules that.
@@ -29,7 +29,12 @@ sub put_large
 	return source_sql($source, 'app', "SELECT outbox.enqueue_text('order', '$_[0]', 'large', repeat('x', 200000))");
 }
 
-sub error_of { return ($source->psql('shop', "SET ROLE $_[1]; $_[0]", extra_params => [ '-v', 'VERBOSITY=verbose' ]))[2] }
+sub error_of
+{
+	my ($sql, $role) = @_;
+
+	return ($source->psql('shop', "SET ROLE $role; $sql", extra_params => [ '-v', 'VERBOSITY=verbose' ]))[2];
+}
 
 sub wait_ok { return wait_on_call('SELECT string_agg(coalesce(reason, verdict), $$ $$) FROM outbox.health()', 'ok') }
 
@@ -184,7 +189,8 @@ is_deeply([ replay_problems($nats, 'ALL', $id, [ $nats->dump('OUTBOX') ], prefix
 $id = ask(q{replay(target_stream => 'CLASH', target_prefix => 'some')});
 ask(q{pause('unrelated')});
 $remedy = finding('replay_stopped');
-isnt(on_call("SELECT last_error FROM outbox.requests WHERE request_id = '$id'"), '', 'a replay in trouble has its error');
+isnt(on_call("SELECT last_error FROM outbox.requests WHERE request_id = '$id'"), '',
+	'a replay in trouble has its error');
 like(finding('paused'), qr/unrelated/, 'health names it beside another finding');
 follow($remedy, qr/replay_cancel/);
 follow(finding('paused'), qr/resume/);
@@ -198,8 +204,8 @@ $nats->api('STREAM.DELETE.OUTBOX', '');
 my $newer = put($source, 'lost', 'after_the_loss');
 $remedy = finding('stream_lost_events');
 is(outcome_of(follow($remedy, qr/replay\(/)), 'done||', 'the remedy for a lost stream replays into it');
-is_deeply([ sort map { $_->{headers}{'x-original-event-id'} // () } $nats->dump('OUTBOX') ], [ sort @originals, $newer ],
-	'all events');
+is_deeply([ sort map { $_->{headers}{'x-original-event-id'} // () } $nats->dump('OUTBOX') ],
+	[ sort @originals, $newer ], 'all events');
 is(outcome_of(follow($remedy, qr/forget_loss/)), 'done|true|', 'and ends the alarm');
 ok(wait_ok(), 'health is ok again');
 

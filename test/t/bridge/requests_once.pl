@@ -119,7 +119,8 @@ $source->safe_psql('postgres', 'CREATE DATABASE copy TEMPLATE shop OWNER owner')
 source_sql($source, 'owner', 'SELECT outbox.source_detach()', 'copy');
 is(source_sql($source, 'owner', 'SELECT count(*), min(state), max(state) FROM outbox.requests', 'copy'),
 	"$finished|done|done", 'a detached copy has only the finished requests');
-$third->safe_psql('postgres', sprintf(q{SELECT outbox.bridge('%s', '1 day')}, source_conninfo($source, 'sidecar', 'copy')));
+$third->safe_psql('postgres',
+	sprintf(q{SELECT outbox.bridge('%s', '1 day')}, source_conninfo($source, 'sidecar', 'copy')));
 source_sql($source, 'on_call', 'SET client_min_messages = warning; SELECT outbox.redrive(max_events => 0)', 'copy');
 wait_for_query($source, 'copy', q{SELECT bool_and(state = 'done') FROM outbox.requests});
 is($third->safe_psql('postgres', 'SELECT count(*) FROM outbox.dead_letters'), 5, 'and its sidecar repeats none');
