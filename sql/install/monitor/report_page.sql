@@ -54,7 +54,7 @@ svg path.grid{stroke:var(--line);stroke-width:1}svg path.area{stroke:none;fill:v
 .ticks{grid-column:2;position:relative;height:22px;font-size:12px;color:var(--dim);font-variant-numeric:tabular-nums;margin-top:4px}
 .ticks span{position:absolute;transform:translateX(-50%)}
 .flow output{grid-column:2;font-size:13px;color:var(--dim);min-height:21px;font-variant-numeric:tabular-nums}
-.stages{display:grid;grid-template-columns:repeat(auto-fit,minmax(250px,1fr));gap:22px}
+.stages{display:grid;grid-template-columns:repeat(auto-fit,minmax(min(300px,100%),1fr));gap:22px}
 .stage{min-width:0}.stage h3{margin:0 0 8px}.stage>svg{width:100%;height:110px;display:block;border-bottom:1px solid var(--line)}
 .stage rect{fill:var(--k1)}.ends{display:flex;justify-content:space-between;font-size:12px;color:var(--dim);margin-top:3px}
 .stage dl{display:grid;grid-template-columns:repeat(4,1fr);gap:8px;margin:10px 0 4px}.stage dt{font-size:12px;color:var(--dim)}.stage dd{margin:0;font-weight:600;font-variant-numeric:tabular-nums}.stage .note{margin:0}
@@ -72,14 +72,14 @@ td.n+td:not(.n),th.n+th:not(.n) button{padding-left:14px}
 td:last-child,th:last-child button{padding-right:0}
 .name{display:inline-block;min-width:9ch;max-width:30ch;overflow-wrap:anywhere}td>code{display:inline-block;min-width:14ch}time,.nowrap{white-space:nowrap}
 #backlog td:last-child{width:45%}#backlog td .bar{margin-top:3px}
-@media (min-width:861px){#subscriptions td>code{max-width:34ch}#subscriptions h3~table td:first-child{min-width:18ch}}
+@media (min-width:1101px){#subscriptions td>code{max-width:34ch}#subscriptions h3~table td:first-child{min-width:18ch}}
 footer{color:var(--dim);font-size:13px;padding-bottom:32px}
-@media (max-width:860px){header,main,footer{padding-left:14px;padding-right:14px}section{padding:14px}
+@media (max-width:1100px){header,main,footer{padding-left:14px;padding-right:14px}section{padding:14px}
 table,tbody,tr,td,thead,th{display:block}
 thead tr{display:flex;flex-wrap:wrap;gap:6px;margin-bottom:10px}thead tr::before{content:"Sort by";color:var(--dim);font-size:12.5px;padding:3px 0}
 th,th.n{border:0}th button,th.n+th:not(.n) button{background:var(--chip);border-radius:999px;padding:3px 10px;color:var(--ink)}th:last-child button{padding-right:10px}
 .nowrap{white-space:normal}.name{max-width:100%}
-tbody{display:grid;grid-template-columns:repeat(auto-fill,minmax(min(290px,100%),1fr));gap:10px}
+tbody{display:grid;grid-template-columns:repeat(auto-fit,minmax(min(290px,100%),1fr));gap:10px}
 tbody tr{border:1px solid var(--line);border-radius:10px;padding:8px 12px;min-width:0}
 td,td.n,td.n+td:not(.n){display:grid;grid-template-columns:112px minmax(0,1fr);gap:10px;border:0;padding:2px 0;text-align:left;overflow-wrap:anywhere}
 td>*{justify-self:start;max-width:100%}

@@ -1,4 +1,4 @@
-// Opens pages in a headless Chromium and looks at them at three widths, light and
+// Opens pages in a headless Chromium and looks at them at five widths, light and
 // dark: what overflows, what can't be read, whether tables sort, what the page
 // asks of the network. Speaks the devtools protocol through a pipe.
 //
@@ -179,7 +179,8 @@ async function visit(page, sessionId) {
   const loaded = event('Page.loadEventFired');
   await call('Page.navigate', { url: `file://${path.resolve(page)}` }, sessionId);
   await loaded;
-  for (const width of [390, 768, 1280]) {
+  // 1101 is the least width at which tables keep their columns.
+  for (const width of [390, 768, 900, 1101, 1280]) {
     for (const scheme of ['light', 'dark']) {
       await call('Emulation.setDeviceMetricsOverride', { width, height: 900, deviceScaleFactor: 1, mobile: width < 500 }, sessionId);
       await call('Emulation.setEmulatedMedia', { features: [{ name: 'prefers-color-scheme', value: scheme }] }, sessionId);
