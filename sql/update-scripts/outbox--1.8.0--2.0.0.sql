@@ -928,6 +928,9 @@ INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'scheduled_events', N
 
 -- ---- sql/install/monitor/status.sql
 
+COMMENT ON FUNCTION outbox.status() IS
+'returns one row for each relay of every database in the server, from shared memory. Add `WHERE database = current_database()` to see only your own. docs/failures.md explains the states.
+It covers only publishing; outbox.subscriptions has the messages that wait for subscriptions and queues';
 COMMENT ON COLUMN outbox.stat_relays.relay IS 'the relay''s number: 0 to 7 in the server, 8 to 15 outside it';
 COMMENT ON COLUMN outbox.stat_relays.pid IS 'the worker''s process id; null if it is not running';
 COMMENT ON COLUMN outbox.stat_relays.state IS 'as in outbox.status()';
@@ -5454,6 +5457,154 @@ BEGIN
 END $$;
 INSERT INTO outbox.privileges SELECT 'monitor', 'EXECUTE', unnest('{report_backlog, report_subjects, report_dead_letters, report_blocked}'::name[]);
 
+-- ---- sql/install/monitor/report_sections.sql
+
+CREATE OR REPLACE FUNCTION outbox.html_health() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    WITH h AS (SELECT * FROM outbox.health() WITH ORDINALITY t(verdict, reason, detail, remedy, i))
+    SELECT format('<section id="health" class="verdict %1$s"><h2><span class="mark" aria-hidden="true"></span>%2$s</h2>%3$s%4$s</section>', v.verdict,
+                  CASE v.verdict WHEN 'ok' THEN 'Events flow' WHEN 'warning' THEN 'Needs attention'
+                      ELSE CASE WHEN EXISTS (SELECT FROM h WHERE h.reason = 'stream_lost_events') THEN 'Events may be lost' ELSE 'Events are stuck' END END,
+                  coalesce((SELECT '<ul>' || string_agg(format('<li class="%1$s"><h3>%2$s <b class="pill %1$s">%1$s</b></h3><p>%3$s</p>%4$s</li>', r.verdict,
+                                outbox.html_text(replace(r.reason, '_', ' ')), outbox.html_text(r.detail),
+                                CASE WHEN r.remedy ~ '^SELECT ' THEN '<pre>' || outbox.html_text(r.remedy) || '</pre>'
+                                     ELSE '<p class="remedy">' || outbox.html_text(r.remedy) || '</p>' END), '' ORDER BY r.i) || '</ul>'
+                            FROM h r WHERE r.reason IS NOT NULL),
+                           '<p>No problem was found.</p>'),
+                  (SELECT '<p>This sidecar''s report leaves out the source''s queues, and does not count the events '
+                          'that it has yet to fetch. For both, run <code>outbox-top</code> on the source.</p>'
+                   FROM outbox.bridge_status))
+    FROM (SELECT (array_agg(h.verdict ORDER BY h.i))[1] AS verdict FROM h) v;
+END;
+CREATE OR REPLACE FUNCTION outbox.html_tiles() RETURNS text LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    s record;
+    t record;
+    f record;
+    l record;
+    scheduled bigint := coalesce(outbox.scheduled_events(NULL, NULL), 0);
+BEGIN
+    -- a pause is not a failure
+    SELECT sum(x.backlog) AS backlog, max(x.oldest_pending_age) AS oldest, sum(x.in_flight) AS in_flight, count(x.pid) AS relays,
+           count(*) FILTER (WHERE x.state = 'active') AS active, count(*) FILTER (WHERE x.state IN ('paused', 'idle', 'waiting')) AS paused
+    INTO s FROM outbox.status() x WHERE x.database = current_database();
+    SELECT * INTO t FROM outbox.trouble() x;
+    SELECT sum(x.published) / 5.0 AS published, sum(x.enqueued) / 5.0 AS enqueued
+    INTO f FROM outbox.throughput x
+    WHERE x.minute < date_trunc('minute', clock_timestamp()) AND x.minute >= date_trunc('minute', clock_timestamp()) - interval '5 min';
+    SELECT * INTO l FROM outbox.latency x WHERE x.stage = 'commit to ack';
+    RETURN '<dl class="tiles">' || concat(
+        outbox.html_tile('To publish', outbox.html_number(s.backlog),
+            concat_ws(', ', CASE WHEN scheduled > 0 THEN outbox.html_number(scheduled) || ' scheduled' END,
+                      CASE WHEN s.oldest IS NULL AND s.backlog > scheduled THEN 'age not known'
+                           WHEN s.backlog > scheduled THEN 'oldest ' || outbox.html_duration(extract(epoch FROM s.oldest)::double precision)
+                           WHEN scheduled > 0 THEN 'none due' ELSE 'events' END),
+            CASE WHEN s.oldest > outbox.lag_limit() THEN 'warning' END),
+        outbox.html_tile('Published', outbox.html_number(f.published) || '<small> /min</small>', outbox.html_number(f.enqueued) || ' /min enqueued', NULL),
+        outbox.html_tile('Commit to ack', outbox.html_duration(l.p50_ms / 1000), 'p99 ' || outbox.html_duration(l.p99_ms / 1000), NULL),
+        outbox.html_tile('Dead letters', outbox.html_number(t.dead_letters), t.retried || ' to be retried', CASE WHEN t.dead_letters > 0 THEN 'warning' END),
+        outbox.html_tile('Blocked', outbox.html_number(t.blocked_aggregates), 'aggregates, by dead letters',
+            CASE WHEN t.blocked_aggregates > 0 THEN 'critical' END),
+        outbox.html_unhandled_tile(),
+        outbox.html_queue_tile(),
+        outbox.html_tile('Relays', outbox.html_number(s.active), 'active of ' || s.relays || ', ' || coalesce(s.in_flight, 0) || ' in flight',
+            CASE WHEN s.active + s.paused = 0 THEN 'critical' WHEN s.active < s.relays THEN 'warning' END)) || '</dl>';
+END $$;
+CREATE OR REPLACE FUNCTION outbox.html_blocked() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT outbox.html_table(x.l,
+        (SELECT string_agg(outbox.html_row(x.l, ARRAY[outbox.html_name(b.aggregate_type), outbox.html_name(b.aggregate_id), outbox.html_age(b.since),
+                               CASE WHEN b.depth >= 10000 THEN '10,000 or more' ELSE outbox.html_number(b.depth) END, b.attempts::text,
+                               format('<b class="pill %s">%s</b>', CASE b.reason WHEN 'retrying' THEN 'warning' ELSE 'critical' END, b.reason),
+                               CASE WHEN b.reason = 'retrying' THEN outbox.html_time(b.next_attempt_at) END, outbox.html_error(b.last_error)],
+                               ARRAY[NULL, NULL, extract(epoch FROM clock_timestamp() - b.since), b.depth, b.attempts, NULL, extract(epoch FROM b.next_attempt_at), NULL]::text[]), '' ORDER BY b.since)
+         FROM outbox.report_blocked(50) b), 'No failed event holds up publishing.')
+    FROM (SELECT '{Aggregate type,Id,#Age,#Later events,#Attempts,State,@Next attempt,Error}'::text[] AS l) x;
+END;
+
+-- ---- sql/install/monitor/report_queues.sql
+
+CREATE FUNCTION outbox.html_unhandled_tile() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT outbox.html_tile('To handle', outbox.html_number(sum(s.waiting)),
+        concat_ws(', ', CASE WHEN bool_or(s.lag IS NULL) THEN 'or more'
+                             WHEN max(s.lag) = '0' THEN 'messages'
+                             ELSE 'oldest ' || outbox.html_duration(extract(epoch FROM max(s.lag))) END,
+                  (SELECT outbox.html_number(count(*)) || ' more parked' FROM outbox.parked_messages
+                   HAVING count(*) > 0)),
+        CASE WHEN max(s.lag) > outbox.lag_limit() THEN 'warning' END)
+    FROM outbox.subscriptions s WHERE s.handler IS NOT NULL OR EXISTS (SELECT FROM outbox.queue)
+    HAVING count(*) > 0;
+END;
+COMMENT ON FUNCTION outbox.html_unhandled_tile() IS
+'the messages that wait for subscriptions and queues; null if there are neither';
+CREATE OR REPLACE FUNCTION outbox.html_subscriptions() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    WITH failing AS (
+        SELECT s.stream, s.durable, count(m.subscription)
+        FROM outbox.queue q JOIN outbox.subscription s ON s.durable = q.name AND s.handler IS NULL
+        LEFT JOIN outbox.queued_failing m ON m.subscription = s.id GROUP BY 1, 2
+    ), parked AS (
+        SELECT m.stream, m.durable, count(*) FROM outbox.parked_messages m GROUP BY 1, 2
+    ), listed AS (
+        SELECT s.stream, s.durable, s.state, s.lag, s.waiting, s.rate, f.count AS failing,
+               CASE WHEN s.handler IS NOT NULL OR f.count IS NOT NULL THEN coalesce(p.count, 0) END AS parked
+        FROM outbox.subscriptions s
+        LEFT JOIN parked p USING (stream, durable)
+        LEFT JOIN failing f USING (stream, durable)
+    )
+    SELECT CASE WHEN EXISTS (SELECT FROM outbox.bridge_status)
+                THEN '<p class="note">The queues are in the source. A queue has a row here while this sidecar fills '
+                     'it, and that row counts only the messages that are not stored there yet.</p>'
+                ELSE '' END || outbox.html_table(x.l,
+        (SELECT string_agg(outbox.html_row(x.l,
+                    ARRAY[outbox.html_name(s.stream), outbox.html_name(s.durable), outbox.html_state(s.state),
+                          CASE WHEN s.lag IS NULL THEN 'unknown' WHEN s.lag = '0' THEN 'none'
+                               ELSE outbox.html_duration(extract(epoch FROM s.lag)) END,
+                          outbox.html_number(s.waiting), outbox.html_number(s.rate),
+                          outbox.html_number(s.parked), outbox.html_number(s.failing)],
+                    ARRAY[NULL, NULL, NULL, extract(epoch FROM s.lag), s.waiting, s.rate,
+                          s.parked, s.failing]::text[]), '' ORDER BY s.lag DESC, s.stream, s.durable)
+         FROM listed s),
+        'This database has no subscriptions.')
+    FROM (SELECT '{Stream,Consumer,State,#Lag,#Waiting,#Handled per second,#Parked,#Failing in queue}'::text[] AS l) x;
+END;
+CREATE OR REPLACE FUNCTION outbox.html_messages(caller oid) RETURNS text
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    WITH ranked AS (
+        SELECT m.id, row_number() OVER (PARTITION BY m.subscription, m.last_error IS NULL
+                                        ORDER BY m.failed_at DESC, m.id) <= 50 AS is_listed
+        FROM outbox.queued_message m WHERE NOT m.parked AND m.failed_at IS NOT NULL
+        UNION ALL
+        SELECT p.id, row_number() OVER (PARTITION BY p.stream, p.durable ORDER BY p.id) <= 50
+        FROM outbox.parked_messages p WHERE p.attempts > 0 OR p.error_code = '38000'
+    ), listed AS (
+        SELECT f.id, f.stream, f.durable, f.event_id, f.aggregate_type, f.aggregate_id, f.event_type, f.attempts,
+               CASE WHEN f.error_code IS NULL THEN 'waiting' ELSE 'failing' END AS state, f.next_attempt_at,
+               f.last_error
+        FROM outbox.failing_messages f WHERE f.id = ANY (ARRAY(SELECT r.id FROM ranked r WHERE r.is_listed))
+        UNION ALL
+        SELECT p.id, p.stream, p.durable, p.event_id, p.aggregate_type, p.aggregate_id, p.event_type, p.attempts,
+               'parked', NULL, p.last_error
+        FROM outbox.parked_messages p WHERE p.id = ANY (ARRAY(SELECT r.id FROM ranked r WHERE r.is_listed)))
+    SELECT '<h3>Failing, parked and snoozed messages</h3><p class="note">Up to 50 of each for a consumer, without '
+        'those behind them. Failing ones are listed only for queues. '
+        || (SELECT CASE WHEN count(*) > 0 THEN outbox.html_number(count(*)) || ' more not listed. ' ELSE '' END
+            FROM ranked r WHERE NOT r.is_listed)
+        || 'A snoozed message is shown as waiting. An error can quote data, so only the handler''s role and roles '
+        'with <code>outbox.grant_reader()</code> get it here.</p>' || outbox.html_table(x.l,
+        (SELECT string_agg(outbox.html_row(x.l,
+                    ARRAY[outbox.html_name(m.stream || '/' || m.durable), outbox.html_name(m.aggregate_type),
+                          outbox.html_name(m.aggregate_id), outbox.html_name(m.event_type), m.attempts::text,
+                          '<span class="nowrap">' || m.state || '</span>', outbox.html_time(m.next_attempt_at),
+                          '<code>' || m.event_id || '</code>', outbox.html_failure(caller, s.run_as, m.last_error)],
+                    ARRAY[NULL, NULL, NULL, NULL, m.attempts, NULL, extract(epoch FROM m.next_attempt_at), NULL,
+                          NULL]::text[]), '' ORDER BY m.state, m.id)
+         FROM listed m JOIN outbox.subscription s USING (stream, durable)), NULL)
+    FROM (SELECT '{Consumer,Aggregate type,Id,Event type,#Attempts,State,@Next attempt,Event id,Error}'::text[] AS l) x;
+END;
+
 -- ---- sql/install/monitor/report_page.sql
 
 CREATE OR REPLACE FUNCTION outbox.html_style() RETURNS text LANGUAGE sql IMMUTABLE BEGIN ATOMIC SELECT $css$
@@ -5477,13 +5628,13 @@ section{padding:18px 20px 20px;margin:16px 0;min-width:0}
 h2{margin:0 0 10px;font-size:18px}
 h3{margin:18px 0 8px;font-size:14px}
 .note,.none{color:var(--dim);margin:0 0 10px;font-size:13.5px}
-.none{margin:4px 0}
+.none{margin:4px 0}.note a{color:inherit}
 code,pre{font:12.5px/1.45 ui-monospace,SFMono-Regular,Menlo,Consolas,"DejaVu Sans Mono",monospace}
 pre{margin:6px 0 0;padding:8px 10px;background:var(--chip);border-radius:8px;white-space:pre-wrap;overflow-wrap:anywhere}
 .verdict{border-left:6px solid var(--mood);--mood:var(--ok)}
 .verdict.warning{--mood:var(--warning)}.verdict.critical{--mood:var(--critical)}
 .verdict h2{display:flex;align-items:center;gap:10px;font-size:20px;margin:0}
-.verdict>p{margin:4px 0 0;color:var(--dim)}
+.verdict>p{margin:4px 0 0;color:var(--dim)}.verdict>ul+p{margin-top:14px}
 .mark{width:14px;height:14px;border-radius:50%;background:var(--mood);box-shadow:0 0 0 5px color-mix(in srgb,var(--mood) 22%,transparent);margin:0 5px}
 .verdict ul{list-style:none;margin:12px 0 0;padding:0;display:grid;gap:12px}
 .verdict li{border-top:1px solid var(--line);padding-top:10px}
@@ -5492,7 +5643,7 @@ pre{margin:6px 0 0;padding:8px 10px;background:var(--chip);border-radius:8px;whi
 .remedy::before{content:"\2192\00a0";color:var(--k1);font-weight:700}
 .pill{display:inline-block;font-size:12px;font-weight:600;border-radius:999px;padding:1px 9px;white-space:nowrap;vertical-align:1px}
 .pill.ok{background:var(--ok-bg);color:var(--ok-ink)}.pill.warning{background:var(--warning-bg);color:var(--warning-ink)}.pill.critical{background:var(--critical-bg);color:var(--critical-ink)}
-.tiles{display:grid;grid-template-columns:repeat(auto-fit,minmax(160px,1fr));gap:12px;margin:16px 0}
+.tiles{display:grid;grid-template-columns:repeat(auto-fit,minmax(135px,1fr));gap:12px;margin:16px 0}
 .tile{padding:12px 16px;border-top:3px solid var(--line)}
 .tile.warning{border-top-color:var(--warning)}.tile.critical{border-top-color:var(--critical)}
 .tile dt{color:var(--dim);font-size:13px}.tile dd{margin:0;font-size:25px;font-weight:650;letter-spacing:-.01em;font-variant-numeric:tabular-nums;line-height:1.3}
@@ -5544,6 +5695,33 @@ td::before{content:attr(data-l);color:var(--dim);font-size:12.5px;padding-top:1p
 @media (max-width:480px){h1{font-size:22px}.tiles{grid-template-columns:1fr 1fr;gap:8px}.tile{padding:10px 12px}.tile dd{font-size:21px}.plot{height:170px}.ticks span:nth-child(even){display:none}}
 @media print{nav,.flow output{display:none}section,.tile{break-inside:avoid;box-shadow:none}}
 $css$; END;
+CREATE OR REPLACE FUNCTION outbox.report_html_for(caller oid) RETURNS text
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off SET lock_timeout = '10s'
+BEGIN ATOMIC
+    SELECT concat('<!DOCTYPE html><html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width,initial-scale=1">',
+        '<meta http-equiv="Content-Security-Policy" content="default-src ''none''; style-src ''unsafe-inline''; script-src ''sha256-',
+        encode(sha256(convert_to(outbox.html_script(), 'UTF8')), 'base64'), '''"><title>outbox: ', outbox.html_text(current_database()), '</title><style>',
+        outbox.html_style(), '</style></head><body>', outbox.html_header(), '<main>', outbox.html_health(), outbox.html_tiles(),
+        outbox.html_source(),
+        outbox.html_section('flow', 'Flow', 'Publishing per minute; point at the chart for a minute''s figures.',
+                            outbox.html_flow()),
+        outbox.html_section('latency', 'Latency', 'Measured since the counters were reset. Percentiles are accurate to 12.5 %.', outbox.html_latency()),
+        outbox.html_section('backlog', 'Backlog', 'Events that are committed but not yet published. A large backlog is estimated from a sample.', outbox.html_backlog()),
+        outbox.html_section('dead-letters', 'Dead letters',
+                            'Events that could not be published. Failures of handlers are under '
+                            '<a href="#subscriptions">Subscriptions</a>.', outbox.html_dead_letters()),
+        outbox.html_section('blocked', 'Blocked aggregates',
+                            'Up to 50 aggregates that a failed event keeps from being published. Those that wait for a '
+                            'handler are under <a href="#subscriptions">Subscriptions</a>.', outbox.html_blocked()),
+        outbox.html_section('relays', 'Relays and broker', NULL, outbox.html_relays()),
+        outbox.html_section('subscriptions', 'Subscriptions', 'The lag is the age of the oldest unhandled message.',
+                            concat(outbox.html_subscriptions(), outbox.html_messages(caller))),
+        outbox.html_section('types', 'Aggregate types', 'The counters of publishing, for up to 50 types.',
+                            outbox.html_types()),
+        outbox.html_section('settings', 'Settings that differ from their defaults', NULL, outbox.html_settings()),
+        '</main><footer>Made by <code>SELECT outbox.report_html()</code>. The page is self-contained, and has no payloads.</footer><script>',
+        outbox.html_script(), '</script></body></html>', E'\n');
+END;
 CALL outbox.fix_settings('outbox.report_html_for');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'report_html');
 

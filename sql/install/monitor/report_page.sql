@@ -21,13 +21,13 @@ section{padding:18px 20px 20px;margin:16px 0;min-width:0}
 h2{margin:0 0 10px;font-size:18px}
 h3{margin:18px 0 8px;font-size:14px}
 .note,.none{color:var(--dim);margin:0 0 10px;font-size:13.5px}
-.none{margin:4px 0}
+.none{margin:4px 0}.note a{color:inherit}
 code,pre{font:12.5px/1.45 ui-monospace,SFMono-Regular,Menlo,Consolas,"DejaVu Sans Mono",monospace}
 pre{margin:6px 0 0;padding:8px 10px;background:var(--chip);border-radius:8px;white-space:pre-wrap;overflow-wrap:anywhere}
 .verdict{border-left:6px solid var(--mood);--mood:var(--ok)}
 .verdict.warning{--mood:var(--warning)}.verdict.critical{--mood:var(--critical)}
 .verdict h2{display:flex;align-items:center;gap:10px;font-size:20px;margin:0}
-.verdict>p{margin:4px 0 0;color:var(--dim)}
+.verdict>p{margin:4px 0 0;color:var(--dim)}.verdict>ul+p{margin-top:14px}
 .mark{width:14px;height:14px;border-radius:50%;background:var(--mood);box-shadow:0 0 0 5px color-mix(in srgb,var(--mood) 22%,transparent);margin:0 5px}
 .verdict ul{list-style:none;margin:12px 0 0;padding:0;display:grid;gap:12px}
 .verdict li{border-top:1px solid var(--line);padding-top:10px}
@@ -36,7 +36,7 @@ pre{margin:6px 0 0;padding:8px 10px;background:var(--chip);border-radius:8px;whi
 .remedy::before{content:"\2192\00a0";color:var(--k1);font-weight:700}
 .pill{display:inline-block;font-size:12px;font-weight:600;border-radius:999px;padding:1px 9px;white-space:nowrap;vertical-align:1px}
 .pill.ok{background:var(--ok-bg);color:var(--ok-ink)}.pill.warning{background:var(--warning-bg);color:var(--warning-ink)}.pill.critical{background:var(--critical-bg);color:var(--critical-ink)}
-.tiles{display:grid;grid-template-columns:repeat(auto-fit,minmax(160px,1fr));gap:12px;margin:16px 0}
+.tiles{display:grid;grid-template-columns:repeat(auto-fit,minmax(135px,1fr));gap:12px;margin:16px 0}
 .tile{padding:12px 16px;border-top:3px solid var(--line)}
 .tile.warning{border-top-color:var(--warning)}.tile.critical{border-top-color:var(--critical)}
 .tile dt{color:var(--dim);font-size:13px}.tile dd{margin:0;font-size:25px;font-weight:650;letter-spacing:-.01em;font-variant-numeric:tabular-nums;line-height:1.3}
@@ -149,15 +149,21 @@ BEGIN ATOMIC
         encode(sha256(convert_to(outbox.html_script(), 'UTF8')), 'base64'), '''"><title>outbox: ', outbox.html_text(current_database()), '</title><style>',
         outbox.html_style(), '</style></head><body>', outbox.html_header(), '<main>', outbox.html_health(), outbox.html_tiles(),
         outbox.html_source(),
-        outbox.html_section('flow', 'Flow', 'Events per minute; point at the chart for a minute''s figures.', outbox.html_flow()),
+        outbox.html_section('flow', 'Flow', 'Publishing per minute; point at the chart for a minute''s figures.',
+                            outbox.html_flow()),
         outbox.html_section('latency', 'Latency', 'Measured since the counters were reset. Percentiles are accurate to 12.5 %.', outbox.html_latency()),
         outbox.html_section('backlog', 'Backlog', 'Events that are committed but not yet published. A large backlog is estimated from a sample.', outbox.html_backlog()),
-        outbox.html_section('dead-letters', 'Dead letters', NULL, outbox.html_dead_letters()),
-        outbox.html_section('blocked', 'Blocked aggregates', NULL, outbox.html_blocked()),
+        outbox.html_section('dead-letters', 'Dead letters',
+                            'Events that could not be published. Failures of handlers are under '
+                            '<a href="#subscriptions">Subscriptions</a>.', outbox.html_dead_letters()),
+        outbox.html_section('blocked', 'Blocked aggregates',
+                            'Up to 50 aggregates that a failed event keeps from being published. Those that wait for a '
+                            'handler are under <a href="#subscriptions">Subscriptions</a>.', outbox.html_blocked()),
         outbox.html_section('relays', 'Relays and broker', NULL, outbox.html_relays()),
         outbox.html_section('subscriptions', 'Subscriptions', 'The lag is the age of the oldest unhandled message.',
                             concat(outbox.html_subscriptions(), outbox.html_messages(caller))),
-        outbox.html_section('types', 'Aggregate types', NULL, outbox.html_types()),
+        outbox.html_section('types', 'Aggregate types', 'The counters of publishing, for up to 50 types.',
+                            outbox.html_types()),
         outbox.html_section('settings', 'Settings that differ from their defaults', NULL, outbox.html_settings()),
         '</main><footer>Made by <code>SELECT outbox.report_html()</code>. The page is self-contained, and has no payloads.</footer><script>',
         outbox.html_script(), '</script></body></html>', E'\n');

@@ -2,6 +2,22 @@
 -- These functions run as a superuser, who gets every error's text from the views. An error can quote data, so only
 -- html_failure() may put one on the page.
 
+-- A sidecar has no row in outbox.queue, and cannot count what the queues of its source have stored.
+CREATE FUNCTION outbox.html_unhandled_tile() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT outbox.html_tile('To handle', outbox.html_number(sum(s.waiting)),
+        concat_ws(', ', CASE WHEN bool_or(s.lag IS NULL) THEN 'or more'
+                             WHEN max(s.lag) = '0' THEN 'messages'
+                             ELSE 'oldest ' || outbox.html_duration(extract(epoch FROM max(s.lag))) END,
+                  (SELECT outbox.html_number(count(*)) || ' more parked' FROM outbox.parked_messages
+                   HAVING count(*) > 0)),
+        CASE WHEN max(s.lag) > outbox.lag_limit() THEN 'warning' END)
+    FROM outbox.subscriptions s WHERE s.handler IS NOT NULL OR EXISTS (SELECT FROM outbox.queue)
+    HAVING count(*) > 0;
+END;
+COMMENT ON FUNCTION outbox.html_unhandled_tile() IS
+'the messages that wait for subscriptions and queues; null if there are neither';
+
 CREATE FUNCTION outbox.html_queue_tile() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
 BEGIN ATOMIC
     SELECT outbox.html_tile('Failed in queues', outbox.html_number(f.count + p.count),
@@ -28,9 +44,9 @@ BEGIN ATOMIC
         LEFT JOIN parked p USING (stream, durable)
         LEFT JOIN failing f USING (stream, durable)
     )
-    SELECT CASE WHEN EXISTS (SELECT FROM listed s WHERE s.parked IS NULL)
-                THEN '<p class="note">The queues are in the source, and these rows only show how they are filled. '
-                     'For their failing and parked messages, run <code>outbox-top</code> on the source.</p>'
+    SELECT CASE WHEN EXISTS (SELECT FROM outbox.bridge_status)
+                THEN '<p class="note">The queues are in the source. A queue has a row here while this sidecar fills '
+                     'it, and that row counts only the messages that are not stored there yet.</p>'
                 ELSE '' END || outbox.html_table(x.l,
         (SELECT string_agg(outbox.html_row(x.l,
                     ARRAY[outbox.html_name(s.stream), outbox.html_name(s.durable), outbox.html_state(s.state),
@@ -83,7 +99,7 @@ BEGIN ATOMIC
                'parked', NULL, p.last_error
         FROM outbox.parked_messages p WHERE p.id = ANY (ARRAY(SELECT r.id FROM ranked r WHERE r.is_listed)))
     SELECT '<h3>Failing, parked and snoozed messages</h3><p class="note">Up to 50 of each for a consumer, without '
-        'those behind them. '
+        'those behind them. Failing ones are listed only for queues. '
         || (SELECT CASE WHEN count(*) > 0 THEN outbox.html_number(count(*)) || ' more not listed. ' ELSE '' END
             FROM ranked r WHERE NOT r.is_listed)
         || 'A snoozed message is shown as waiting. An error can quote data, so only the handler''s role and roles '

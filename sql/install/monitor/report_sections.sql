@@ -98,7 +98,7 @@ COMMENT ON FUNCTION outbox.html_error(text) IS 'the text of an error';
 CREATE FUNCTION outbox.html_health() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
 BEGIN ATOMIC
     WITH h AS (SELECT * FROM outbox.health() WITH ORDINALITY t(verdict, reason, detail, remedy, i))
-    SELECT format('<section id="health" class="verdict %1$s"><h2><span class="mark" aria-hidden="true"></span>%2$s</h2>%3$s</section>', v.verdict,
+    SELECT format('<section id="health" class="verdict %1$s"><h2><span class="mark" aria-hidden="true"></span>%2$s</h2>%3$s%4$s</section>', v.verdict,
                   CASE v.verdict WHEN 'ok' THEN 'Events flow' WHEN 'warning' THEN 'Needs attention'
                       ELSE CASE WHEN EXISTS (SELECT FROM h WHERE h.reason = 'stream_lost_events') THEN 'Events may be lost' ELSE 'Events are stuck' END END,
                   coalesce((SELECT '<ul>' || string_agg(format('<li class="%1$s"><h3>%2$s <b class="pill %1$s">%1$s</b></h3><p>%3$s</p>%4$s</li>', r.verdict,
@@ -106,7 +106,10 @@ BEGIN ATOMIC
                                 CASE WHEN r.remedy ~ '^SELECT ' THEN '<pre>' || outbox.html_text(r.remedy) || '</pre>'
                                      ELSE '<p class="remedy">' || outbox.html_text(r.remedy) || '</p>' END), '' ORDER BY r.i) || '</ul>'
                             FROM h r WHERE r.reason IS NOT NULL),
-                           '<p>No problem was found.</p>'))
+                           '<p>No problem was found.</p>'),
+                  (SELECT '<p>This sidecar''s report leaves out the source''s queues, and does not count the events '
+                          'that it has yet to fetch. For both, run <code>outbox-top</code> on the source.</p>'
+                   FROM outbox.bridge_status))
     FROM (SELECT (array_agg(h.verdict ORDER BY h.i))[1] AS verdict FROM h) v;
 END;
 COMMENT ON FUNCTION outbox.html_health() IS 'outbox.health() as the page''s first section: verdict, reasons and advice';
@@ -135,16 +138,18 @@ BEGIN
     WHERE x.minute < date_trunc('minute', clock_timestamp()) AND x.minute >= date_trunc('minute', clock_timestamp()) - interval '5 min';
     SELECT * INTO l FROM outbox.latency x WHERE x.stage = 'commit to ack';
     RETURN '<dl class="tiles">' || concat(
-        outbox.html_tile('Waiting', outbox.html_number(s.backlog),
+        outbox.html_tile('To publish', outbox.html_number(s.backlog),
             concat_ws(', ', CASE WHEN scheduled > 0 THEN outbox.html_number(scheduled) || ' scheduled' END,
                       CASE WHEN s.oldest IS NULL AND s.backlog > scheduled THEN 'age not known'
                            WHEN s.backlog > scheduled THEN 'oldest ' || outbox.html_duration(extract(epoch FROM s.oldest)::double precision)
-                           WHEN scheduled > 0 THEN 'none due' ELSE 'nothing waits' END),
+                           WHEN scheduled > 0 THEN 'none due' ELSE 'events' END),
             CASE WHEN s.oldest > outbox.lag_limit() THEN 'warning' END),
         outbox.html_tile('Published', outbox.html_number(f.published) || '<small> /min</small>', outbox.html_number(f.enqueued) || ' /min enqueued', NULL),
         outbox.html_tile('Commit to ack', outbox.html_duration(l.p50_ms / 1000), 'p99 ' || outbox.html_duration(l.p99_ms / 1000), NULL),
         outbox.html_tile('Dead letters', outbox.html_number(t.dead_letters), t.retried || ' to be retried', CASE WHEN t.dead_letters > 0 THEN 'warning' END),
-        outbox.html_tile('Blocked', outbox.html_number(t.blocked_aggregates), 'aggregates', CASE WHEN t.blocked_aggregates > 0 THEN 'critical' END),
+        outbox.html_tile('Blocked', outbox.html_number(t.blocked_aggregates), 'aggregates, by dead letters',
+            CASE WHEN t.blocked_aggregates > 0 THEN 'critical' END),
+        outbox.html_unhandled_tile(),
         outbox.html_queue_tile(),
         outbox.html_tile('Relays', outbox.html_number(s.active), 'active of ' || s.relays || ', ' || coalesce(s.in_flight, 0) || ' in flight',
             CASE WHEN s.active + s.paused = 0 THEN 'critical' WHEN s.active < s.relays THEN 'warning' END)) || '</dl>';
@@ -283,7 +288,7 @@ BEGIN ATOMIC
                                format('<b class="pill %s">%s</b>', CASE b.reason WHEN 'retrying' THEN 'warning' ELSE 'critical' END, b.reason),
                                CASE WHEN b.reason = 'retrying' THEN outbox.html_time(b.next_attempt_at) END, outbox.html_error(b.last_error)],
                                ARRAY[NULL, NULL, extract(epoch FROM clock_timestamp() - b.since), b.depth, b.attempts, NULL, extract(epoch FROM b.next_attempt_at), NULL]::text[]), '' ORDER BY b.since)
-         FROM outbox.report_blocked(50) b), 'No aggregate waits for a failed event.')
+         FROM outbox.report_blocked(50) b), 'No failed event holds up publishing.')
     FROM (SELECT '{Aggregate type,Id,#Age,#Later events,#Attempts,State,@Next attempt,Error}'::text[] AS l) x;
 END;
 COMMENT ON FUNCTION outbox.html_blocked() IS 'aggregates that a failed event holds up';

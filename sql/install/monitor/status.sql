@@ -7,7 +7,8 @@ CREATE FUNCTION outbox.status(
     OUT relay integer, OUT slots integer)
 RETURNS SETOF record LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_status';
 COMMENT ON FUNCTION outbox.status() IS
-'returns one row for each relay of every database in the server, from shared memory. Add `WHERE database = current_database()` to see only your own. docs/failures.md explains the states';
+'returns one row for each relay of every database in the server, from shared memory. Add `WHERE database = current_database()` to see only your own. docs/failures.md explains the states.
+It covers only publishing; outbox.subscriptions has the messages that wait for subscriptions and queues';
 
 CREATE FUNCTION outbox.relay_counters(
     OUT relay integer, OUT pid integer, OUT late_since timestamptz, OUT published bigint, OUT bytes bigint, OUT failed bigint,

@@ -1,5 +1,6 @@
 # outbox.report_html(): of an empty database, of one with hostile names and every
-# kind of trouble, of one with a large backlog; looked at in a real browser.
+# kind of trouble, of one with a large backlog, of one whose handlers fail, and of a sidecar;
+# looked at in a real browser.
 
 use strict;
 use warnings;
@@ -8,6 +9,8 @@ use Cwd qw(abs_path);
 use File::Basename qw(dirname);
 use IPC::Run;
 use JSON::PP;
+use OutboxSidecar;
+use OutboxSource;
 use OutboxTest;
 use PostgreSQL::Test::Cluster;
 use PostgreSQL::Test::Utils;
@@ -15,7 +18,7 @@ use Test::More;
 
 my $db = 'postgres';
 my $nats = OutboxNats->start(max_payload => 4096, user => 'relay', password => 'SECRET-password');
-my $node = new_cluster('main', nats => $nats, extra => "outbox.poison_policy = block\noutbox.max_attempts = 1\noutbox.archive_url = 'http://u:SECRET-archive\@127.0.0.1:1/events'\n");
+my $node = new_cluster('main', nats => $nats, extra => "max_worker_processes = 24\noutbox.poison_policy = block\noutbox.max_attempts = 1\noutbox.archive_url = 'http://u:SECRET-archive\@127.0.0.1:1/events'\n");
 my $folder = PostgreSQL::Test::Utils::tempdir();
 
 sub ask { return $node->safe_psql($_[1] // $db, $_[0]) }
@@ -168,16 +171,52 @@ like($crowded, qr/\|failing\|[\d :-]+\|$named\|/, 'the event that health() names
 like($crowded, qr/ 32 more not listed/, 'and the page says how many are not');
 ask('DROP DATABASE queues WITH (FORCE)');
 
-# A sidecar has such a copy of each subscription that fills a queue of its source.
-my $of_sidecar = ask(<<'SQL', 'empty') =~ s/(<[^>]*>)+/|/gr;
-BEGIN;
-SELECT outbox.bridge_copy_queues('[{"stream": "OUTBOX", "durable": "remote", "revision": 1, "subject": ""}]');
-SELECT outbox.report_html();
-ROLLBACK;
+# --- all is published, but in two queues and two subscriptions, aggregates wait behind a failure
+ask('CREATE DATABASE stuck');
+ask('CREATE EXTENSION outbox', 'stuck');
+wait_relay($node, 'stuck');
+ask(<<'SQL', 'stuck');
+CREATE FUNCTION lend(m outbox.message) RETURNS void LANGUAGE plpgsql AS $$ BEGIN RAISE 'LOAN %', m.aggregate_id; END $$;
+SELECT outbox.subscribe('OUTBOX', 'loans', 'lend', subject => 'outbox.loan.>', max_attempts => 1),
+       outbox.subscribe('OUTBOX', 'rents', 'lend', subject => 'outbox.rent.>', max_attempts => 1000),
+       outbox.subscribe_queue('OUTBOX', 'invoices', subject => 'outbox.invoice.>'),
+       outbox.subscribe_queue('OUTBOX', 'refunds', subject => 'outbox.refund.>', max_attempts => 1);
+SELECT outbox.enqueue('loan', 'l1', 'granted', '{}'), outbox.enqueue('rent', 'r1', 'due', '{}');
+SELECT outbox.put_message(queue, 'order', '<b>42', 'placed', '{}', event_id => md5(i::text)::uuid)
+FROM unnest('{invoices, refunds}'::text[]) queue, generate_series(1, 3) i;
+SELECT outbox.give_back('invoices', event_id, attempt, 'INVOICE <b>declined', '1 h') FROM outbox.receive('invoices');
+SELECT outbox.give_back('refunds', event_id, attempt, 'REFUND declined') FROM outbox.receive('refunds');
+SELECT FROM outbox.receive('refunds');
 SQL
-like($of_sidecar, qr/\|remote(\|[^|]+){4}\|&ndash;\|&ndash;\|/, "a sidecar claims no counts for its source's queue");
-like($of_sidecar, qr/The queues are in the source/, 'and says where they are');
-unlike($queues, qr/The queues are in the source/, 'which another database does not');
+wait_for_query($node, 'stuck', q{
+	SELECT (SELECT count(*) = 4 AND bool_and(reason IN ('messages_parked', 'subscription_failing')) FROM outbox.health())
+	   AND (SELECT sum(backlog) = 0 FROM outbox.status() WHERE database = 'stuck')
+	   AND (SELECT sum(waiting) = 4 AND count(lag) = 4 FROM outbox.subscriptions)});
+report('stuck', 'stuck');
+
+# --- a sidecar with a dead letter, whose source has a queue with a failing message and two behind it
+my $source = new_source('source');
+my $volume = PostgreSQL::Test::Utils::tempdir_short() . '/sidecar';
+my $own_nats = OutboxNats->start(max_payload => 4096);
+my $sidecar = OutboxSidecar->start('--source', source_conninfo($source), '--nats', $own_nats->url, '--data', $volume);
+
+sub report_of_sidecar
+{
+	my ($name, $condition) = @_;
+
+	wait_until(60, sub { sidecar_sql($volume, "SELECT $condition") eq 't' });
+	append_to_file("$folder/$name.html", sidecar_sql($volume, 'SELECT outbox.report_html()'));
+	return;
+}
+
+source_sql($source, 'app', q{SELECT outbox.subscribe_queue('OUTBOX', 'remote', subject => 'outbox.order.>');
+	SELECT outbox.enqueue('order', '42', 'placed', '"PAYLOAD-3"') FROM generate_series(1, 3)});
+wait_until(60, sub { source_sql($source, 'owner', 'SELECT count(*) FROM outbox.queued_message') == 3 });
+source_sql($source, 'app', q{
+	SELECT outbox.give_back('remote', event_id, attempt, 'no', '1 h') FROM outbox.receive('remote');
+	SELECT outbox.enqueue_text('file', '1', 'large', repeat('x', 9000))});
+report_of_sidecar('sidecar', q{dead_letters = 1 AND (SELECT sum(backlog) = 1 FROM outbox.status())
+	AND (SELECT state = 'active' AND waiting = 0 FROM outbox.subscriptions) FROM outbox.trouble()});
 
 # --- a large backlog
 ask('CREATE DATABASE large');
@@ -233,13 +272,14 @@ is(ask(q{SELECT string_agg(outbox.html_scale(n)::text, ' ') FROM unnest('{NULL, 
 
 # --- the browser
 my ($chromium) = grep { -x } map { my $name = $_; map { "$_/$name" } split(/:/, $ENV{PATH}) } qw(chromium-headless-shell chromium google-chrome);
-SKIP:
-{
-	skip 'no chromium', 1 unless $chromium;
-	my ($out, $err) = ('', '');
-	my @names = qw(trouble empty large queues);
 
-	$ENV{TMPDIR} //= $folder;
+# Checks what holds for every page, and returns what the browser has seen of each.
+sub look_at
+{
+	my @names = @_;
+	my ($out, $err) = ('', '');
+
+	local $ENV{TMPDIR} = $ENV{TMPDIR} // $folder;
 	IPC::Run::run([ 'node', abs_path(dirname(__FILE__) . '/../../..') . '/test/tools/report/look.js', $chromium,
 			($ENV{OUTBOX_SHOTS} ? ('--shots', $ENV{OUTBOX_SHOTS}) : ()), map { "$folder/$_.html" } @names ],
 		'<', \'', '>', \$out, '2>', \$err, IPC::Run::timeout(300));
@@ -249,12 +289,20 @@ SKIP:
 	{
 		my $seen = $seen{$name};
 
-		is_deeply($seen->{faults}, [], "$name: nothing overflows, all can be read, in both schemes; tables sort");
+		is_deeply($seen->{faults}, [], "$name: nothing overflows, all can be read, in both schemes; tables sort")
+		  or diag(join("\n", @{ $seen->{faults} // [] }));
 		is_deeply($seen->{errors}, [], "$name: no errors");
 		is(scalar(@{ $seen->{requests} }), 1, "$name: it asks the network for nothing") || diag("@{ $seen->{requests} }");
 		is("$seen->{pwned} $seen->{scripts} $seen->{images}", 'undefined 1 0', "$name: nothing of the data runs");
 		diag("$name: $seen->{sorted} clicks, contrast at least " . sprintf('%.1f', $seen->{worst}));
 	}
+	return %seen;
+}
+
+SKIP:
+{
+	skip 'no chromium', 1 unless $chromium;
+	my %seen = look_at(qw(trouble empty large queues stuck sidecar));
 	my $text = $seen{trouble}{text};
 	foreach my $name (@hostile)
 	{
@@ -265,7 +313,38 @@ SKIP:
 	is($seen{empty}{verdict}, 'verdict ok', 'verdict of the empty one');
 	is($seen{large}{rows}{backlog}, 3, 'backlog by type');
 	like($text, qr/outbox\.discard\(/, 'advice');
+
+	note 'figures';
+	my ($tiles, $sections) = @{ $seen{stuck} }{qw(tiles sections)};
+	unlike($seen{stuck}{text}, qr/nothing waits|No aggregate waits for a failed event/, 'no figure denies that messages wait');
+	like($tiles->{'To publish'}, qr/^To publish 0 /, 'no event is left to publish');
+	like($tiles->{'To handle'}, qr/^To handle 4 oldest [\d.]+ \S+, 4 more parked$/, 'but messages are left to handle');
+	is($seen{empty}{tiles}{'To handle'}, undef, 'a database without consumers has no such figure');
+	like($tiles->{Blocked}, qr/ 0 .*by dead letters/, 'the blocked aggregates are only those of dead letters');
+	like($sections->{$_}, qr/handler.* under Subscriptions/, "$_ says where handlers' failures are")
+	  foreach qw(dead-letters blocked);
+	like($seen{trouble}{sections}{blocked}, qr/Up to 50/, 'a list that is cut says so');
+
+	note 'a sidecar';
+	($tiles, $sections) = @{ $seen{sidecar} }{qw(tiles sections)};
+	like($tiles->{$_}, qr/^$_ 1 /, "$_: 1") foreach 'To publish', 'Dead letters', 'Blocked';
+	is_deeply([ grep { /handle|queue/ } keys %$tiles ], [], "it has no figure for its source's queue");
+	like($sections->{subscriptions}, qr/ remote active .* \x{2013} \x{2013} ?$/, 'nor counts of its failures');
+	like($sections->{subscriptions}, qr/queues are in the source.*not stored there yet/, 'it says what its row counts');
+	like($sections->{source}, qr/ active /, 'it shows its source');
+	unlike($seen{sidecar}{text}, qr/PAYLOAD-/, 'and no payload');
+	unlike($seen{stuck}{text}, qr/source/, 'another database speaks of no source');
+
+	# A sidecar does not know of a paused queue.
+	sidecar_sql($volume, q{SELECT outbox.discard('too large', aggregate_type => 'file')});
+	source_sql($source, 'app', q{SELECT outbox.pause_subscription('OUTBOX', 'remote')});
+	report_of_sidecar('calm', q{bool_and(verdict = 'ok') AND NOT EXISTS (TABLE outbox.subscriptions) FROM outbox.health()});
+	my %later = look_at('calm');
+	like($later{calm}{sections}{health}, qr/No problem was found.*leaves out the source's queues.*outbox-top/,
+		'a good verdict says that it leaves out the queues');
+	like($later{calm}{sections}{subscriptions}, qr/queues are in the source/, 'and so does an empty list of subscriptions');
 }
+is($sidecar->finish('TERM'), 0, 'the sidecar stops');
 
 check_no_crash($node);
 done_testing();

@@ -157,7 +157,10 @@ function sort() {
 function describe() {
   const rows = {};
   document.querySelectorAll('section').forEach((section) => { rows[section.id] = section.querySelectorAll('tbody tr').length; });
+  const texts = (selector, key) => Object.fromEntries(Array.from(document.querySelectorAll(selector),
+    (element) => [key(element), element.innerText.replace(/\s+/g, ' ')]));
   return { tables: document.querySelectorAll('table').length, rows, text: document.body.innerText, pwned: String(window.pwned),
+    sections: texts('section', (section) => section.id), tiles: texts('.tile', (tile) => tile.firstChild.innerText),
     scripts: document.scripts.length, images: document.images.length, verdict: document.querySelector('#health').className };
 }
 
