@@ -5459,23 +5459,6 @@ INSERT INTO outbox.privileges SELECT 'monitor', 'EXECUTE', unnest('{report_backl
 
 -- ---- sql/install/monitor/report_sections.sql
 
-CREATE OR REPLACE FUNCTION outbox.html_health() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
-BEGIN ATOMIC
-    WITH h AS (SELECT * FROM outbox.health() WITH ORDINALITY t(verdict, reason, detail, remedy, i))
-    SELECT format('<section id="health" class="verdict %1$s"><h2><span class="mark" aria-hidden="true"></span>%2$s</h2>%3$s%4$s</section>', v.verdict,
-                  CASE v.verdict WHEN 'ok' THEN 'Events flow' WHEN 'warning' THEN 'Needs attention'
-                      ELSE CASE WHEN EXISTS (SELECT FROM h WHERE h.reason = 'stream_lost_events') THEN 'Events may be lost' ELSE 'Events are stuck' END END,
-                  coalesce((SELECT '<ul>' || string_agg(format('<li class="%1$s"><h3>%2$s <b class="pill %1$s">%1$s</b></h3><p>%3$s</p>%4$s</li>', r.verdict,
-                                outbox.html_text(replace(r.reason, '_', ' ')), outbox.html_text(r.detail),
-                                CASE WHEN r.remedy ~ '^SELECT ' THEN '<pre>' || outbox.html_text(r.remedy) || '</pre>'
-                                     ELSE '<p class="remedy">' || outbox.html_text(r.remedy) || '</p>' END), '' ORDER BY r.i) || '</ul>'
-                            FROM h r WHERE r.reason IS NOT NULL),
-                           '<p>No problem was found.</p>'),
-                  (SELECT '<p>This sidecar''s report leaves out the source''s queues, and does not count the events '
-                          'that it has yet to fetch. For both, run <code>outbox-top</code> on the source.</p>'
-                   FROM outbox.bridge_status))
-    FROM (SELECT (array_agg(h.verdict ORDER BY h.i))[1] AS verdict FROM h) v;
-END;
 CREATE OR REPLACE FUNCTION outbox.html_tiles() RETURNS text LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     s record;
@@ -5602,8 +5585,78 @@ BEGIN ATOMIC
                     ARRAY[NULL, NULL, NULL, NULL, m.attempts, NULL, extract(epoch FROM m.next_attempt_at), NULL,
                           NULL]::text[]), '' ORDER BY m.state, m.id)
          FROM listed m JOIN outbox.subscription s USING (stream, durable)), NULL)
-    FROM (SELECT '{Consumer,Aggregate type,Id,Event type,#Attempts,State,@Next attempt,Event id,Error}'::text[] AS l) x;
+    FROM (SELECT '{Consumer,Aggregate type,Aggregate id,Event type,#Attempts,State,@Next attempt,Event id,
+                   Error}'::text[] AS l) x;
 END;
+
+-- ---- sql/install/monitor/report_health.sql
+
+CREATE FUNCTION outbox.html_remedy(remedy text) RETURNS text
+LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT string_agg(coalesce('<pre>' || outbox.html_text(rtrim(t.part[1])) || '</pre>', outbox.html_text(t.part[2])),
+                      '' ORDER BY t.i)
+    FROM regexp_matches(remedy, $re$
+             ( (?: (?:SELECT|CALL|ALTER|DROP|SET|COMMIT|ROLLBACK) \s (?: '[^']*' | "[^"]*" | [^'";] )* ; \s? )+ )
+             (?: --\s )?
+           | ( "[^"]*" | \w+\s? | . )$re$, 'gx') WITH ORDINALITY t (part, i);
+END;
+COMMENT ON FUNCTION outbox.html_remedy IS 'a remedy of outbox.health(), with its SQL set apart as commands';
+CREATE FUNCTION outbox.html_causes(caller oid, reason text, detail text, remedy text) RETURNS text
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    WITH named (label, number, aggregate, event_id, error) AS (
+        SELECT 'Position', d.position, d.aggregate_type || ' ' || d.aggregate_id, d.event_id,
+               outbox.html_error(d.last_error)
+        FROM outbox.dead_letters d
+        WHERE reason IN ('aggregates_blocked', 'dead_letters')
+          AND (strpos(detail, d.event_id::text) > 0 OR strpos(remedy, 'position = ' || d.position || ';') > 0)
+        UNION ALL
+        SELECT m.label, m.number, (m.message).aggregate_type || ' ' || (m.message).aggregate_id, (m.message).event_id,
+               outbox.html_failure(caller, s.run_as, m.last_error)
+        FROM outbox.subscription s, LATERAL (
+            SELECT 'Message', q.id, q.message, q.last_error FROM outbox.queued_message q
+            WHERE q.subscription = s.id AND q.failed_at IS NOT NULL
+              AND (strpos(detail, q.event_id::text) > 0 OR strpos(remedy, ', ' || q.id || ');') > 0)
+            UNION ALL
+            SELECT 'Message', p.id, p.message, p.last_error FROM outbox.parked_message p
+            WHERE p.subscription = s.id AND p.attempts <> 0
+              AND (strpos(detail, (p.message).event_id::text) > 0 OR strpos(remedy, ', ' || p.id || ');') > 0)
+            UNION ALL
+            SELECT 'Sequence', f.stream_sequence, NULL, f.last_error FROM outbox.subscription_failure f
+            WHERE f.subscription = s.id AND detail LIKE '% at sequence ' || f.stream_sequence
+        ) m (label, number, message, last_error)
+        WHERE reason IN ('subscription_failing', 'messages_parked')
+          AND split_part(detail, ' ', 2) = s.stream || '/' || s.durable
+    )
+    SELECT string_agg(format('<div class="cause">%s%s</div>',
+                             concat_ws(' &middot; ', n.label || ' ' || n.number, outbox.html_name(n.aggregate),
+                                       'event ' || n.event_id), n.error), '' ORDER BY n.number)
+    FROM named n;
+END;
+COMMENT ON FUNCTION outbox.html_causes IS 'the failed events that a finding names, each with its ids and its error';
+CREATE FUNCTION outbox.html_verdict(caller oid) RETURNS text
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+    SELECT format('<section id="health" class="verdict %s"><h2><span class="mark" aria-hidden="true"></span>%s</h2>'
+                  '%s%s</section>', min(h.verdict),
+        CASE WHEN min(h.verdict) = 'ok' THEN 'Events flow'
+             WHEN min(h.verdict) = 'warning' THEN 'Needs attention'
+             WHEN bool_or(h.reason = 'stream_lost_events') THEN 'Events may be lost'
+             ELSE 'Events are stuck' END,
+        coalesce('<ul>' || string_agg(format(
+                     '<li class="%1$s"><h3>%2$s <b class="pill %1$s">%1$s</b></h3><p>%3$s</p>%4$s'
+                     '<div class="remedy">%5$s</div></li>',
+                     h.verdict, outbox.html_text(replace(h.reason, '_', ' ')), outbox.html_text(h.detail),
+                     outbox.html_causes(caller, h.reason, h.detail, h.remedy), outbox.html_remedy(h.remedy)),
+                     '' ORDER BY h.i) FILTER (WHERE h.reason IS NOT NULL) || '</ul>',
+                 '<p>No problem was found.</p>'),
+        (SELECT '<p>This sidecar''s report leaves out the source''s queues, and does not count the events '
+                'that it has yet to fetch. For both, run <code>outbox-top</code> on the source.</p>'
+         FROM outbox.bridge_status))
+    FROM outbox.health() WITH ORDINALITY h (verdict, reason, detail, remedy, i);
+END;
+COMMENT ON FUNCTION outbox.html_verdict IS 'outbox.health() as the page''s first section: verdict, reasons and advice';
 
 -- ---- sql/install/monitor/report_page.sql
 
@@ -5630,7 +5683,7 @@ h3{margin:18px 0 8px;font-size:14px}
 .note,.none{color:var(--dim);margin:0 0 10px;font-size:13.5px}
 .none{margin:4px 0}.note a{color:inherit}
 code,pre{font:12.5px/1.45 ui-monospace,SFMono-Regular,Menlo,Consolas,"DejaVu Sans Mono",monospace}
-pre{margin:6px 0 0;padding:8px 10px;background:var(--chip);border-radius:8px;white-space:pre-wrap;overflow-wrap:anywhere}
+pre{user-select:all;-webkit-user-select:all;margin:4px 0 8px;padding:8px 10px;background:var(--chip);border-radius:8px;white-space:pre-wrap;overflow-wrap:anywhere}
 .verdict{border-left:6px solid var(--mood);--mood:var(--ok)}
 .verdict.warning{--mood:var(--warning)}.verdict.critical{--mood:var(--critical)}
 .verdict h2{display:flex;align-items:center;gap:10px;font-size:20px;margin:0}
@@ -5640,7 +5693,9 @@ pre{margin:6px 0 0;padding:8px 10px;background:var(--chip);border-radius:8px;whi
 .verdict li{border-top:1px solid var(--line);padding-top:10px}
 .verdict li h3{margin:0;font-size:15px}.verdict li h3::first-letter{text-transform:uppercase}
 .verdict li p{margin:2px 0 0;overflow-wrap:anywhere}.verdict li p::first-letter{text-transform:uppercase}
-.remedy::before{content:"\2192\00a0";color:var(--k1);font-weight:700}
+.remedy,.cause{margin-top:8px;overflow-wrap:anywhere}
+.cause{border-left:3px solid var(--critical);padding-left:10px;color:var(--dim);font-size:13.5px}
+.cause code,.cause i{display:block;color:var(--ink)}.cause .name{display:inline;unicode-bidi:isolate}
 .pill{display:inline-block;font-size:12px;font-weight:600;border-radius:999px;padding:1px 9px;white-space:nowrap;vertical-align:1px}
 .pill.ok{background:var(--ok-bg);color:var(--ok-ink)}.pill.warning{background:var(--warning-bg);color:var(--warning-ink)}.pill.critical{background:var(--critical-bg);color:var(--critical-ink)}
 .tiles{display:grid;grid-template-columns:repeat(auto-fit,minmax(135px,1fr));gap:12px;margin:16px 0}
@@ -5701,8 +5756,8 @@ BEGIN ATOMIC
     SELECT concat('<!DOCTYPE html><html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width,initial-scale=1">',
         '<meta http-equiv="Content-Security-Policy" content="default-src ''none''; style-src ''unsafe-inline''; script-src ''sha256-',
         encode(sha256(convert_to(outbox.html_script(), 'UTF8')), 'base64'), '''"><title>outbox: ', outbox.html_text(current_database()), '</title><style>',
-        outbox.html_style(), '</style></head><body>', outbox.html_header(), '<main>', outbox.html_health(), outbox.html_tiles(),
-        outbox.html_source(),
+        outbox.html_style(), '</style></head><body>', outbox.html_header(), '<main>', outbox.html_verdict(caller),
+        outbox.html_tiles(), outbox.html_source(),
         outbox.html_section('flow', 'Flow', 'Publishing per minute; point at the chart for a minute''s figures.',
                             outbox.html_flow()),
         outbox.html_section('latency', 'Latency', 'Measured since the counters were reset. Percentiles are accurate to 12.5 %.', outbox.html_latency()),
@@ -5875,6 +5930,7 @@ BEGIN
         'filler_notifies() RETURNS boolean',
         'handler_is_usable(role oid, handler text) RETURNS boolean',
         'html_failing_messages() RETURNS text',
+        'html_health() RETURNS text',
         'known_progress(OUT id integer, OUT lag interval, OUT rate double precision) RETURNS SETOF record',
         'lastval_notice(target regclass) RETURNS void',
         'library_fits() RETURNS boolean',

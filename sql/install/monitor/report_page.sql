@@ -23,7 +23,7 @@ h3{margin:18px 0 8px;font-size:14px}
 .note,.none{color:var(--dim);margin:0 0 10px;font-size:13.5px}
 .none{margin:4px 0}.note a{color:inherit}
 code,pre{font:12.5px/1.45 ui-monospace,SFMono-Regular,Menlo,Consolas,"DejaVu Sans Mono",monospace}
-pre{margin:6px 0 0;padding:8px 10px;background:var(--chip);border-radius:8px;white-space:pre-wrap;overflow-wrap:anywhere}
+pre{user-select:all;-webkit-user-select:all;margin:4px 0 8px;padding:8px 10px;background:var(--chip);border-radius:8px;white-space:pre-wrap;overflow-wrap:anywhere}
 .verdict{border-left:6px solid var(--mood);--mood:var(--ok)}
 .verdict.warning{--mood:var(--warning)}.verdict.critical{--mood:var(--critical)}
 .verdict h2{display:flex;align-items:center;gap:10px;font-size:20px;margin:0}
@@ -33,7 +33,9 @@ pre{margin:6px 0 0;padding:8px 10px;background:var(--chip);border-radius:8px;whi
 .verdict li{border-top:1px solid var(--line);padding-top:10px}
 .verdict li h3{margin:0;font-size:15px}.verdict li h3::first-letter{text-transform:uppercase}
 .verdict li p{margin:2px 0 0;overflow-wrap:anywhere}.verdict li p::first-letter{text-transform:uppercase}
-.remedy::before{content:"\2192\00a0";color:var(--k1);font-weight:700}
+.remedy,.cause{margin-top:8px;overflow-wrap:anywhere}
+.cause{border-left:3px solid var(--critical);padding-left:10px;color:var(--dim);font-size:13.5px}
+.cause code,.cause i{display:block;color:var(--ink)}.cause .name{display:inline;unicode-bidi:isolate}
 .pill{display:inline-block;font-size:12px;font-weight:600;border-radius:999px;padding:1px 9px;white-space:nowrap;vertical-align:1px}
 .pill.ok{background:var(--ok-bg);color:var(--ok-ink)}.pill.warning{background:var(--warning-bg);color:var(--warning-ink)}.pill.critical{background:var(--critical-bg);color:var(--critical-ink)}
 .tiles{display:grid;grid-template-columns:repeat(auto-fit,minmax(135px,1fr));gap:12px;margin:16px 0}
@@ -147,8 +149,8 @@ BEGIN ATOMIC
     SELECT concat('<!DOCTYPE html><html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width,initial-scale=1">',
         '<meta http-equiv="Content-Security-Policy" content="default-src ''none''; style-src ''unsafe-inline''; script-src ''sha256-',
         encode(sha256(convert_to(outbox.html_script(), 'UTF8')), 'base64'), '''"><title>outbox: ', outbox.html_text(current_database()), '</title><style>',
-        outbox.html_style(), '</style></head><body>', outbox.html_header(), '<main>', outbox.html_health(), outbox.html_tiles(),
-        outbox.html_source(),
+        outbox.html_style(), '</style></head><body>', outbox.html_header(), '<main>', outbox.html_verdict(caller),
+        outbox.html_tiles(), outbox.html_source(),
         outbox.html_section('flow', 'Flow', 'Publishing per minute; point at the chart for a minute''s figures.',
                             outbox.html_flow()),
         outbox.html_section('latency', 'Latency', 'Measured since the counters were reset. Percentiles are accurate to 12.5 %.', outbox.html_latency()),

@@ -112,6 +112,7 @@ BEGIN ATOMIC
                     ARRAY[NULL, NULL, NULL, NULL, m.attempts, NULL, extract(epoch FROM m.next_attempt_at), NULL,
                           NULL]::text[]), '' ORDER BY m.state, m.id)
          FROM listed m JOIN outbox.subscription s USING (stream, durable)), NULL)
-    FROM (SELECT '{Consumer,Aggregate type,Id,Event type,#Attempts,State,@Next attempt,Event id,Error}'::text[] AS l) x;
+    FROM (SELECT '{Consumer,Aggregate type,Aggregate id,Event type,#Attempts,State,@Next attempt,Event id,
+                   Error}'::text[] AS l) x;
 END;
 COMMENT ON FUNCTION outbox.html_messages IS 'messages that have failed or are snoozed; null if there are none';

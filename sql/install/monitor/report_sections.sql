@@ -95,25 +95,6 @@ COMMENT ON FUNCTION outbox.html_error(text) IS 'the text of an error';
 
 -- ---- the sections
 
-CREATE FUNCTION outbox.html_health() RETURNS text LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp
-BEGIN ATOMIC
-    WITH h AS (SELECT * FROM outbox.health() WITH ORDINALITY t(verdict, reason, detail, remedy, i))
-    SELECT format('<section id="health" class="verdict %1$s"><h2><span class="mark" aria-hidden="true"></span>%2$s</h2>%3$s%4$s</section>', v.verdict,
-                  CASE v.verdict WHEN 'ok' THEN 'Events flow' WHEN 'warning' THEN 'Needs attention'
-                      ELSE CASE WHEN EXISTS (SELECT FROM h WHERE h.reason = 'stream_lost_events') THEN 'Events may be lost' ELSE 'Events are stuck' END END,
-                  coalesce((SELECT '<ul>' || string_agg(format('<li class="%1$s"><h3>%2$s <b class="pill %1$s">%1$s</b></h3><p>%3$s</p>%4$s</li>', r.verdict,
-                                outbox.html_text(replace(r.reason, '_', ' ')), outbox.html_text(r.detail),
-                                CASE WHEN r.remedy ~ '^SELECT ' THEN '<pre>' || outbox.html_text(r.remedy) || '</pre>'
-                                     ELSE '<p class="remedy">' || outbox.html_text(r.remedy) || '</p>' END), '' ORDER BY r.i) || '</ul>'
-                            FROM h r WHERE r.reason IS NOT NULL),
-                           '<p>No problem was found.</p>'),
-                  (SELECT '<p>This sidecar''s report leaves out the source''s queues, and does not count the events '
-                          'that it has yet to fetch. For both, run <code>outbox-top</code> on the source.</p>'
-                   FROM outbox.bridge_status))
-    FROM (SELECT (array_agg(h.verdict ORDER BY h.i))[1] AS verdict FROM h) v;
-END;
-COMMENT ON FUNCTION outbox.html_health() IS 'outbox.health() as the page''s first section: verdict, reasons and advice';
-
 CREATE FUNCTION outbox.html_tile(name text, value text, note text, mood text) RETURNS text LANGUAGE sql IMMUTABLE
 BEGIN ATOMIC
     SELECT format('<div class="tile %s"><dt>%s</dt><dd>%s</dd><dd class="sub">%s</dd></div>', $4, $1, $2, coalesce($3, '&nbsp;'));

@@ -9,6 +9,7 @@ use Cwd qw(abs_path);
 use File::Basename qw(dirname);
 use IPC::Run;
 use JSON::PP;
+use OutboxHealth;
 use OutboxSidecar;
 use OutboxSource;
 use OutboxTest;
@@ -193,6 +194,8 @@ wait_for_query($node, 'stuck', q{
 	   AND (SELECT sum(backlog) = 0 FROM outbox.status() WHERE database = 'stuck')
 	   AND (SELECT sum(waiting) = 4 AND count(lag) = 4 FROM outbox.subscriptions)});
 report('stuck', 'stuck');
+unlike(ask('SET ROLE monitor; SELECT outbox.report_html()', 'stuck'), qr/LOAN|INVOICE|REFUND/,
+	"a monitor gets no handler's error beside a remedy");
 
 # --- a sidecar with a dead letter, whose source has a queue with a failing message and two behind it
 my $source = new_source('source');
@@ -270,6 +273,21 @@ is(ask(q{SELECT string_agg(outbox.html_setting('x_url', u), ' ') FROM unnest('{n
 is(ask(q{SELECT outbox.html_setting('outbox.nkey_seed_file', '/etc/x')}), '<i>set, not shown</i>', 'paths are not shown');
 is(ask(q{SELECT string_agg(outbox.html_scale(n)::text, ' ') FROM unnest('{NULL, 0, 4, 5, 10, 11, 99, 100, 101}'::float8[]) n}), '4 4 4 5 10 12 100 100 120', 'scales');
 
+# --- the commands in a remedy
+sub commands_in
+{
+	my ($remedy) = @_;
+	my $html = ask("SELECT outbox.html_remedy(\$r\$$remedy\$r\$)") =~ s/&#39;/'/gr =~ s/&quot;/"/gr =~ s/&gt;/>/gr;
+
+	return join(' ', $html =~ m{<pre>(.*?)</pre>}gs);
+}
+
+my @remedies = split(/\n/, ask('SELECT remedy FROM outbox.health_reasons'));
+is_deeply([ map { commands_in($_) } @remedies ], [ map { join(' ', grep { /;$/ } remedy_statements($_)) } @remedies ],
+	'each declared remedy has its statements as commands');
+is(commands_in(q{As role "x SELECT 1; y", run ALTER TABLE "a;""b" OWNER TO c; or ROLLBACK PREPARED '; </pre>'''; -- No.}),
+	q{ALTER TABLE "a;""b" OWNER TO c; ROLLBACK PREPARED '; &lt;/pre>''';}, 'a name neither begins nor ends a command');
+
 # --- the browser
 my ($chromium) = grep { -x } map { my $name = $_; map { "$_/$name" } split(/:/, $ENV{PATH}) } qw(chromium-headless-shell chromium google-chrome);
 
@@ -295,8 +313,20 @@ sub look_at
 		is(scalar(@{ $seen->{requests} }), 1, "$name: it asks the network for nothing") || diag("@{ $seen->{requests} }");
 		is("$seen->{pwned} $seen->{scripts} $seen->{images}", 'undefined 1 0', "$name: nothing of the data runs");
 		diag("$name: $seen->{sorted} clicks, contrast at least " . sprintf('%.1f', $seen->{worst}));
+		is_deeply([ grep { /SELECT|outbox\.\w+\(/ } map { $_->{prose} } @{ $seen->{findings} } ], [],
+			"$name: no SQL runs on in prose");
 	}
 	return %seen;
+}
+
+# The one finding of a page whose text matches.
+sub finding
+{
+	my ($seen, $pattern) = @_;
+	my @found = grep { $_->{prose} =~ $pattern } @{ $seen->{findings} };
+
+	is(scalar(@found), 1, "one finding matches $pattern");
+	return $found[0];
 }
 
 SKIP:
@@ -325,6 +355,32 @@ SKIP:
 	  foreach qw(dead-letters blocked);
 	like($seen{trouble}{sections}{blocked}, qr/Up to 50/, 'a list that is cut says so');
 
+	note 'remedies';
+	my %error_of = (invoices => 'INVOICE <b>declined', refunds => 'REFUND declined', loans => 'LOAN l1', rents => 'LOAN r1');
+	foreach my $consumer (sort keys %error_of)
+	{
+		my $prose = finding($seen{stuck}, qr{OUTBOX/$consumer has})->{prose};
+
+		is_deeply([ grep { index($prose, $_) >= 0 } values %error_of ], [ $error_of{$consumer} ],
+			"$consumer: its own error is beside its remedy");
+	}
+	foreach my $consumer (qw(refunds loans))
+	{
+		my $parked = finding($seen{stuck}, qr{OUTBOX/$consumer has});
+		my $ids = "SELECT id FROM outbox.parked_messages WHERE durable = '$consumer'";
+		my $id = ask("$ids AND attempts > 0", 'stuck');
+		my ($discard) = grep { /discard_parked\(.*, $id\);.*retry_parked/ } @{ $parked->{commands} };
+
+		like($parked->{prose}, qr/Message $id\b.*\Q$error_of{$consumer}/, "$consumer: the id in the command is shown");
+		ok($discard, 'a discard and its retry are one command') or next;
+		ask($discard, 'stuck');
+		is(ask($ids, 'stuck'), '', 'which works as copied');
+	}
+	my $dead = finding($seen{trouble}, qr/^dead letters/);
+	my ($position, $oldest) = split(/\|/, ask('SELECT position, event_id FROM outbox.dead_letters ORDER BY 1 LIMIT 1'));
+	like("@{ $dead->{commands} }", qr/position = $position;/, 'a command names a dead letter by its position');
+	like($dead->{prose}, qr/Position $position\b.*$oldest/, 'which is shown with its event');
+
 	note 'a sidecar';
 	($tiles, $sections) = @{ $seen{sidecar} }{qw(tiles sections)};
 	like($tiles->{$_}, qr/^$_ 1 /, "$_: 1") foreach 'To publish', 'Dead letters', 'Blocked';
@@ -334,9 +390,12 @@ SKIP:
 	like($sections->{source}, qr/ active /, 'it shows its source');
 	unlike($seen{sidecar}{text}, qr/PAYLOAD-/, 'and no payload');
 	unlike($seen{stuck}{text}, qr/source/, 'another database speaks of no source');
+	my $blocked = finding($seen{sidecar}, qr/^aggregates blocked/);
+	my $error = sidecar_sql($volume, 'SELECT last_error FROM outbox.dead_letters');
+	like($blocked->{prose}, qr/Position .*\Q$error/, "the dead letter's error is beside its remedy");
 
 	# A sidecar does not know of a paused queue.
-	sidecar_sql($volume, q{SELECT outbox.discard('too large', aggregate_type => 'file')});
+	sidecar_sql($volume, $_) foreach grep { /discard/ } @{ $blocked->{commands} };
 	source_sql($source, 'app', q{SELECT outbox.pause_subscription('OUTBOX', 'remote')});
 	report_of_sidecar('calm', q{bool_and(verdict = 'ok') AND NOT EXISTS (TABLE outbox.subscriptions) FROM outbox.health()});
 	my %later = look_at('calm');

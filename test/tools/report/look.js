@@ -159,9 +159,22 @@ function describe() {
   document.querySelectorAll('section').forEach((section) => { rows[section.id] = section.querySelectorAll('tbody tr').length; });
   const texts = (selector, key) => Object.fromEntries(Array.from(document.querySelectorAll(selector),
     (element) => [key(element), element.innerText.replace(/\s+/g, ' ')]));
+  const findings = Array.from(document.querySelectorAll('#health > ul > li'), (finding) => {
+    const prose = finding.cloneNode(true);
+    prose.querySelectorAll('pre').forEach((command) => command.replaceWith(' '));
+    return { prose: prose.textContent, commands: Array.from(finding.querySelectorAll('pre'), (pre) => pre.innerText) };
+  });
   return { tables: document.querySelectorAll('table').length, rows, text: document.body.innerText, pwned: String(window.pwned),
-    sections: texts('section', (section) => section.id), tiles: texts('.tile', (tile) => tile.firstChild.innerText),
+    findings, sections: texts('section', (section) => section.id), tiles: texts('.tile', (tile) => tile.firstChild.innerText),
     scripts: document.scripts.length, images: document.images.length, verdict: document.querySelector('#health').className };
+}
+
+// Scrolls to a command, and returns a point in its first word.
+function reach(index) {
+  const command = document.querySelectorAll('#health pre')[index];
+  command.scrollIntoView();
+  const { left, top } = command.getBoundingClientRect();
+  return { x: left + 20, y: top + 15 };
 }
 
 // ---- a page
@@ -173,8 +186,8 @@ async function visit(page, sessionId) {
     if (message.method === 'Runtime.exceptionThrown') result.errors.push(message.params.exceptionDetails.text);
     if (message.method === 'Log.entryAdded') result.errors.push(message.params.entry.text);
   };
-  const run = async (f) => {
-    const { result: value, exceptionDetails } = await call('Runtime.evaluate', { expression: `(${f})()`, returnByValue: true }, sessionId);
+  const run = async (f, argument = '') => {
+    const { result: value, exceptionDetails } = await call('Runtime.evaluate', { expression: `(${f})(${argument})`, returnByValue: true }, sessionId);
     if (exceptionDetails) throw new Error(JSON.stringify(exceptionDetails));
     return value.value;
   };
@@ -198,6 +211,12 @@ async function visit(page, sessionId) {
     }
   }
   Object.assign(result, await run(describe));
+  for (const [index, command] of result.findings.flatMap((finding) => finding.commands).entries()) {
+    const click = { ...await run(reach, index), button: 'left', clickCount: 1 };
+    for (const type of ['mousePressed', 'mouseReleased']) await call('Input.dispatchMouseEvent', { type, ...click }, sessionId);
+    const selected = await run(() => String(window.getSelection()));
+    if (selected.trim() !== command) result.faults.push(`a click on "${command}" selects "${selected}"`);
+  }
   const { faults, sorted } = await run(sort);
   result.faults.push(...faults);
   result.sorted = sorted;
