@@ -285,7 +285,7 @@ sub commands_in
 my @remedies = split(/\n/, ask('SELECT remedy FROM outbox.health_reasons'));
 is_deeply([ map { commands_in($_) } @remedies ], [ map { join(' ', grep { /;$/ } remedy_statements($_)) } @remedies ],
 	'each declared remedy has its statements as commands');
-is(commands_in(q{As role "x SELECT 1; y", run ALTER TABLE "a;""b" OWNER TO c; or ROLLBACK PREPARED '; </pre>'''; -- No.}),
+is(commands_in(q{As role "x SELECT 1;", run ALTER TABLE "a;""b" OWNER TO c; or ROLLBACK PREPARED '; </pre>'''; -- No.}),
 	q{ALTER TABLE "a;""b" OWNER TO c; ROLLBACK PREPARED '; &lt;/pre>''';}, 'a name neither begins nor ends a command');
 
 # --- the browser
@@ -346,7 +346,8 @@ SKIP:
 
 	note 'figures';
 	my ($tiles, $sections) = @{ $seen{stuck} }{qw(tiles sections)};
-	unlike($seen{stuck}{text}, qr/nothing waits|No aggregate waits for a failed event/, 'no figure denies that messages wait');
+	unlike($seen{stuck}{text}, qr/nothing waits|No aggregate waits for a failed event/,
+		'no figure denies that messages wait');
 	like($tiles->{'To publish'}, qr/^To publish 0 /, 'no event is left to publish');
 	like($tiles->{'To handle'}, qr/^To handle 4 oldest [\d.]+ \S+, 4 more parked$/, 'but messages are left to handle');
 	is($seen{empty}{tiles}{'To handle'}, undef, 'a database without consumers has no such figure');
@@ -356,7 +357,8 @@ SKIP:
 	like($seen{trouble}{sections}{blocked}, qr/Up to 50/, 'a list that is cut says so');
 
 	note 'remedies';
-	my %error_of = (invoices => 'INVOICE <b>declined', refunds => 'REFUND declined', loans => 'LOAN l1', rents => 'LOAN r1');
+	my %error_of = (
+		invoices => 'INVOICE <b>declined', refunds => 'REFUND declined', loans => 'LOAN l1', rents => 'LOAN r1');
 	foreach my $consumer (sort keys %error_of)
 	{
 		my $prose = finding($seen{stuck}, qr{OUTBOX/$consumer has})->{prose};
@@ -397,11 +399,12 @@ SKIP:
 	# A sidecar does not know of a paused queue.
 	sidecar_sql($volume, $_) foreach grep { /discard/ } @{ $blocked->{commands} };
 	source_sql($source, 'app', q{SELECT outbox.pause_subscription('OUTBOX', 'remote')});
-	report_of_sidecar('calm', q{bool_and(verdict = 'ok') AND NOT EXISTS (TABLE outbox.subscriptions) FROM outbox.health()});
+	report_of_sidecar('calm',
+		q{bool_and(verdict = 'ok') AND NOT EXISTS (TABLE outbox.subscriptions) FROM outbox.health()});
 	my %later = look_at('calm');
 	like($later{calm}{sections}{health}, qr/No problem was found.*leaves out the source's queues.*outbox-top/,
 		'a good verdict says that it leaves out the queues');
-	like($later{calm}{sections}{subscriptions}, qr/queues are in the source/, 'and so does an empty list of subscriptions');
+	like($later{calm}{sections}{subscriptions}, qr/queues are in the source/, 'and so does its empty list');
 }
 is($sidecar->finish('TERM'), 0, 'the sidecar stops');
 
