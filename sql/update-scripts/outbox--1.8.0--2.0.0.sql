@@ -1206,7 +1206,7 @@ LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
                   'cause, and run SELECT outbox.redrive(%1$L); to give up its event instead, run '
                   'SELECT outbox.discard(''unwanted'', %1$L);', $1)
         || CASE WHEN $3 THEN format(' SELECT outbox.redrive(event_id) FROM outbox.dead_letters '
-                                    'WHERE agg_hash = %s AND state = ''parked'' AND event_id <> %L LIMIT 1;', $2, $1)
+                                    'WHERE agg_hash = %s AND state = ''parked'' ORDER BY position DESC LIMIT 1;', $2)
                 ELSE '' END
 $$;
 COMMENT ON FUNCTION outbox.unblocking_advice IS 'part of outbox.health(): the commands that free a blocked aggregate';

@@ -54,13 +54,14 @@ END $$;
 COMMENT ON FUNCTION outbox.oldest_blocks() IS
 'part of outbox.health(): up to five aggregates that wait for a dead letter, each with that event';
 
+-- On a source, the discarded event is still listed when the next statement runs. So that one names the last event.
 CREATE FUNCTION outbox.unblocking_advice(event_id uuid, agg_hash bigint, is_parked boolean) RETURNS text
 LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
     SELECT format('List them with SELECT * FROM outbox.blocked_aggregates; to free the first named one, repair the '
                   'cause, and run SELECT outbox.redrive(%1$L); to give up its event instead, run '
                   'SELECT outbox.discard(''unwanted'', %1$L);', $1)
         || CASE WHEN $3 THEN format(' SELECT outbox.redrive(event_id) FROM outbox.dead_letters '
-                                    'WHERE agg_hash = %s AND state = ''parked'' AND event_id <> %L LIMIT 1;', $2, $1)
+                                    'WHERE agg_hash = %s AND state = ''parked'' ORDER BY position DESC LIMIT 1;', $2)
                 ELSE '' END
 $$;
 COMMENT ON FUNCTION outbox.unblocking_advice IS 'part of outbox.health(): the commands that free a blocked aggregate';

@@ -69,6 +69,8 @@ my $kit_adoptions = sql_in('kit', q{SELECT pg_get_functiondef('outbox.source_ado
 push @leads, [ $1, $2 ] while $kit_adoptions =~ /'(adoption_\w+)', (?:'\w+', '|.*failures\.md, ")([^'"]+)/g;
 my $kit_queues = sql_in('kit', q{SELECT pg_get_functiondef('outbox.source_queue_findings'::regproc)});
 push @leads, [ $1, $2 ] while $kit_queues =~ /\('(\w+)', '(?:warning|critical)', '([^']+)'/g;
+my $kit_requests = sql_in('kit', q{SELECT pg_get_functiondef('outbox.source_request_findings'::regproc)});
+push @leads, [ $kit_requests =~ /'warning', '(\w+)'.*failures\.md, "([^"]+)"/s ];
 is(join(', ', map { "@$_" } grep { ($first_line{ $_->[1] } // '') !~ /^Reasons?: .*`$_->[0]`/ } @leads),
 	'', 'each reason of the extension and of the kit leads to its section, where a search finds it');
 my %is_reason = map { $_->[0] => 1 } @leads;
