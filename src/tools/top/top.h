@@ -3,7 +3,7 @@
  *	  What the files of the command outbox-top share. top_link.c talks to the
  *	  server, top_view.c knows what there is to see, top_frame.c makes lines of
  *	  it, which top_screen.c puts on a terminal and top_main.c into a pipe.
- *	  top_action.c retries, parks and discards.
+ *	  top_action.c retries, parks, discards and pauses.
  */
 #ifndef OUTBOX_TOP_H
 #define OUTBOX_TOP_H
@@ -65,10 +65,13 @@ typedef enum TopViewId
 	TOP_ERRORS,
 	TOP_HEALTH,
 	TOP_SUBSCRIPTIONS,
-	TOP_FAILING
+	TOP_FAILING,
+	TOP_PAUSES
 } TopViewId;
 
-#define TOP_VIEWS (TOP_FAILING + 1)
+/* The first ten views have a digit as their key, and a tab. */
+#define TOP_TABS (TOP_FAILING + 1)
+#define TOP_VIEWS (TOP_PAUSES + 1)
 
 typedef struct TopOptions
 {
@@ -126,6 +129,7 @@ extern void top_spark(const double *values, int count, double top, char *out, si
 typedef struct TopServer
 {
 	bool		is_source;		/* it has the kit instead of the extension */
+	bool		has_requests;	/* that kit passes the calls of operators on to its sidecar */
 	bool		is_consumer;	/* the role is no monitor, and sees only its own queues */
 	bool		has_stream_status;	/* the database has that view, and the role may read it */
 	bool		has_bridge_status;
@@ -137,6 +141,7 @@ typedef struct TopServer
 	bool		reads_events;
 	bool		may_retry;
 	bool		may_redrive;
+	bool		may_pause;
 } TopServer;
 
 /* The columns of TOP_SUMMARY. A consumer gets them up to SUMMARY_UNHANDLED, and a source one more. */
@@ -203,14 +208,14 @@ typedef enum LinkState
 	LINK_END
 } LinkState;
 
-#define TOP_PARAMETERS 7
+#define TOP_PARAMETERS 9
 
 /* One statement in a transaction of its own. */
 typedef struct TopCall
 {
 	char	   *query;
 	char	   *parameters[TOP_PARAMETERS];
-	bool		writes;			/* it is committed if its first value is above 0 */
+	bool		writes;			/* it is committed if top_has_effect() */
 	bool		is_over;
 	bool		is_committed;
 	bool		is_in_doubt;	/* a COMMIT was sent, and not confirmed */
@@ -242,6 +247,7 @@ extern struct pollfd top_link_socket(const TopLink *link);
 extern void top_link_work(TopLink *link);
 extern void top_link_ask(TopLink *link, TopViewId view, const char *filter);
 extern void top_link_call(TopLink *link, char *query, char *const *parameters, bool writes);
+extern bool top_has_effect(const PGresult *result);
 extern void top_snapshot_free(TopSnapshot *snapshot);
 
 /* --------------------------------------------------------------------- views */
@@ -274,6 +280,7 @@ typedef struct TopView
 	const char *title;
 	const char *query;			/* "%s": the filter as a literal */
 	const char *old_query;		/* for a role or a database without outbox.stream_status; NULL: the same */
+	const char *source_query;	/* for a source; NULL: the same */
 	bool		reads_messages; /* the query needs top_with_messages() */
 	int			hidden;			/* so many last columns of the result are left out of the details */
 	int			keys;			/* so many columns of the result tell a row */
@@ -317,7 +324,9 @@ typedef enum TopVerb
 	VERB_PARK,
 	VERB_DISCARD,
 	VERB_REDRIVE,
-	VERB_DISCARD_DEAD
+	VERB_DISCARD_DEAD,
+	VERB_PAUSE,
+	VERB_RESUME
 } TopVerb;
 
 typedef enum TopStep
@@ -325,7 +334,8 @@ typedef enum TopStep
 	STEP_NONE,
 	STEP_LOOKING,				/* reads the event's present state */
 	STEP_ASKING,
-	STEP_ACTING
+	STEP_ACTING,
+	STEP_FOLLOWING				/* waits for a sidecar to carry out the request */
 } TopStep;
 
 /* What an action knows of its event. These are the parameters of its statements, from $1 on. */
@@ -334,10 +344,12 @@ enum
 	EVENT_ID,
 	EVENT_STREAM,
 	EVENT_DURABLE,
-	EVENT_NUMBER,				/* a message's id, or a dead letter's failed_at */
+	EVENT_NUMBER,				/* a message's id, a dead letter's failed_at, or a pause's paused_at */
 	EVENT_AGGREGATE_TYPE,
 	EVENT_AGGREGATE_ID,
-	EVENT_TYPE
+	EVENT_TYPE,
+	EVENT_SUBJECT,				/* of a pause */
+	EVENT_REQUEST				/* the id that a source has given the call */
 };
 
 /* It has copies of all that it needs, so no refresh can change what it acts on. It begins as zeros. */
@@ -346,6 +358,8 @@ typedef struct TopAction
 	TopVerb		verb;
 	TopStep		step;
 	bool		is_sent;		/* the link has the statement of this step */
+	int64_t		due_us;			/* that statement is not sent before */
+	bool		is_late;		/* the request has waited longer than a sidecar takes */
 	char	   *event[TOP_PARAMETERS];	/* NULL for what the event lacks */
 	const char *payload_query;
 	PGresult   *facts;			/* what the look has found */

@@ -2,6 +2,7 @@
  * top_action.c
  *	  The steps of an action: a key chooses an event, a look at the server finds
  *	  its present state, the user confirms the question, and a call acts.
+ *	  On a source, the call may only make a request, which is then followed.
  *	  The SQL is in top_statements.c, and the words are in top_question.c.
  */
 #include <stdio.h>
@@ -10,8 +11,11 @@
 
 #include "tools/top/top.h"
 
+#define POLL_US 250000
+
+/* Whether it concerns a dead letter or a pause, and not a message. */
 static bool
-is_of_dead_letter(const TopAction *action)
+is_of_relay(const TopAction *action)
 {
 	return action->event[EVENT_DURABLE] == NULL;
 }
@@ -21,6 +25,7 @@ go_to_step(TopAction *action, TopStep step)
 {
 	action->step = step;
 	action->is_sent = false;
+	action->due_us = step == STEP_FOLLOWING ? cli_now_us() + POLL_US : 0;
 }
 
 static void
@@ -47,24 +52,37 @@ static void
 begin(TopAction *action, TopVerb verb, const TopSnapshot *now, int row)
 {
 	const PGresult *rows = now->results[TOP_ROWS];
+	const char *time = now->view == TOP_DEAD ? "failed_at" : "paused_at";
 
 	top_action_end(action);
 	hold(action, EVENT_ID, rows, row, "event_id");
 	hold(action, EVENT_STREAM, rows, row, "stream");
 	hold(action, EVENT_DURABLE, rows, row, "durable");
-	hold(action, EVENT_NUMBER, rows, row, now->view == TOP_DEAD ? "failed_at" : "id");
+	hold(action, EVENT_NUMBER, rows, row, now->view == TOP_FAILING ? "id" : time);
 	hold(action, EVENT_AGGREGATE_TYPE, rows, row, "aggregate_type");
 	hold(action, EVENT_AGGREGATE_ID, rows, row, "aggregate_id");
 	hold(action, EVENT_TYPE, rows, row, "event_type");
+	hold(action, EVENT_SUBJECT, rows, row, "subject");
 	action->verb = verb;
 	go_to_step(action, STEP_LOOKING);
 }
 
-/* For the keys R, P and D on a row. It does nothing in a view that lacks the key. */
+/* For the keys R, P and D on a row, which is -1 if none is chosen. It does nothing in a view that lacks the key. */
 void
 top_action_begin(TopAction *action, int key, const TopSnapshot *now, int row)
 {
-	if (now->view == TOP_DEAD && key != 'P')
+	if (now->view == TOP_PAUSES && key != 'D')
+	{
+		if (!now->server.may_pause)
+			give_up(action, "Your role may only read. An operator (outbox.grant_operator) may pause and resume.");
+		else if (key == 'P')
+			begin(action, VERB_PAUSE, now, -1);
+		else if (row >= 0)
+			begin(action, VERB_RESUME, now, row);
+	}
+	else if (row < 0)
+		return;
+	else if (now->view == TOP_DEAD && key != 'P')
 	{
 		if (now->server.may_redrive)
 			begin(action, key == 'R' ? VERB_REDRIVE : VERB_DISCARD_DEAD, now, row);
@@ -182,24 +200,65 @@ take_outcome(TopAction *action, const TopCall *call)
 		top_action_end(action);
 }
 
+/* The answer is what stays on the screen if the user stops waiting. */
+static void
+take_request(TopAction *action, const TopCall *call)
+{
+	hold(action, EVENT_REQUEST, call->result, 0, PQfname(call->result, 0));
+	snprintf(action->answer, sizeof(action->answer), "Requested as %s. For the outcome, see outbox.requests.",
+			 action->event[EVENT_REQUEST]);
+	action->has_succeeded = action->is_late = false;
+	go_to_step(action, STEP_FOLLOWING);
+}
+
+/* A finished request gets the answer that the call has with the extension. */
+static void
+take_progress(TopAction *action, const TopCall *call)
+{
+	const char *state = top_field(call->result, 0, "state");
+	const char *error = top_field(call->result, 0, "last_error");
+	TopCall		outcome = {.result = call->result, .is_committed = top_has_effect(call->result)};
+
+	if (state == NULL)
+	{
+		snprintf(action->answer, sizeof(action->answer), "The outcome of request %s is not known: %s",
+				 action->event[EVENT_REQUEST], call->error[0] != '\0' ? call->error : "the source no longer has it.");
+		top_action_end(action);
+	}
+	else if (strcmp(state, "waiting") == 0)
+	{
+		action->is_late = top_is_true(call->result, 0, "is_late");
+		go_to_step(action, STEP_FOLLOWING);
+	}
+	else
+	{
+		top_clean(error == NULL ? "" : error, outcome.error, sizeof(outcome.error));
+		take_outcome(action, &outcome);
+	}
+}
+
 static void
 send_step(TopAction *action, TopLink *link)
 {
 	bool		writes = action->step == STEP_ACTING;
 	const char *query = writes ? top_act_query(action) : top_look_query(action);
 
-	top_link_call(link, is_of_dead_letter(action) ? strdup(query) : top_with_messages(&link->server, query),
+	top_link_call(link, is_of_relay(action) ? strdup(query) : top_with_messages(&link->server, query),
 				  action->event, writes);
 	action->is_sent = true;
 }
 
 static void
-take_call(TopAction *action, TopCall *call)
+take_call(TopAction *action, TopCall *call, const TopServer *server)
 {
 	if (action->verb == VERB_SHOW_PAYLOAD)
 		take_payload(action, call);
 	else if (action->step == STEP_LOOKING)
 		take_facts(action, call);
+	else if (action->step == STEP_FOLLOWING)
+		take_progress(action, call);
+	else if (server->is_source && is_of_relay(action) && call->is_committed)
+		take_request(action, call);
 	else
 		take_outcome(action, call);
 }
@@ -207,7 +266,7 @@ take_call(TopAction *action, TopCall *call)
 static bool
 needs_server(const TopAction *action)
 {
-	return action->step == STEP_LOOKING || action->step == STEP_ACTING;
+	return action->step != STEP_NONE && action->step != STEP_ASKING && action->due_us <= cli_now_us();
 }
 
 /* Does what can be done now. Returns whether the rows on the screen may have become old by that. */
@@ -215,28 +274,24 @@ bool
 top_action_work(TopAction *action, TopLink *link)
 {
 	bool		was_open = top_action_is_open(action);
-	bool		has_answer = false;
+	TopStep		first_step = action->step;
 
 	/* It runs again for the step that an answer leads to, and for a call that fails at once. */
 	while (needs_server(action))
 	{
 		if (action->is_sent && link->call.is_over)
-		{
-			take_call(action, &link->call);
-			has_answer = true;
-		}
+			take_call(action, &link->call, &link->server);
 		else if (!action->is_sent && link->state == LINK_IDLE)
 			send_step(action, link);
 		else if (!action->is_sent && (link->state == LINK_DOWN || link->state == LINK_CONNECTING))
 		{
 			/* A confirmation is not kept until the server is back, which can take hours. */
-			take_call(action, &(TopCall) {.error = "there is no connection to the server."});
-			has_answer = true;
+			take_call(action, &(TopCall) {.error = "there is no connection to the server."}, &link->server);
 		}
 		else
 			break;
 	}
-	return was_open && has_answer && action->step != STEP_ASKING;
+	return was_open && action->step != first_step && action->step != STEP_ASKING;
 }
 
 /* Forgets the event, but not the answer. A call that is still under way is left to the link. */

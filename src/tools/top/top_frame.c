@@ -199,7 +199,7 @@ add_queue_figures(TopFrame *frame, const TopSnapshot *now)
 		put(&parts, "unhandled " TOP_BOLD "%s", top_number(unhandled).text);
 	top_frame_add(frame, "%s", parts.text);
 	if (now->server.is_source)
-		top_frame_add(frame, TOP_DIM "Relays, streams and dead letters are on the sidecar.");
+		top_frame_add(frame, TOP_DIM "Relays and streams are on the sidecar.");
 }
 
 static void
@@ -303,13 +303,13 @@ add_tabs(TopFrame *frame, const TopState *state, const TopServer *server)
 	char		line[TOP_LINE] = "";
 	int			needed = -1;
 
-	for (int i = 0; i < TOP_VIEWS; i++)
+	for (int i = 0; i < TOP_TABS; i++)
 		needed += 3 + (int) strlen(top_views[i].title);
-	for (int i = 0; i < TOP_VIEWS; i++)
+	for (int i = 0; i < TOP_TABS; i++)
 	{
 		bool		chosen = (int) state->view == i;
 		bool		narrow = needed > frame->width;
-		bool is_cut = needed - TOP_VIEWS > frame->width && !chosen;
+		bool is_cut = needed - TOP_TABS > frame->width && !chosen;
 		size_t		used = strlen(line);
 		const char *look = top_server_lacks(server, (TopViewId) i) == NULL ? "" : TOP_DIM;
 
@@ -330,9 +330,10 @@ static const char *const help_lines[] = {
 	"/            find a failing or parked message by the start of its event id",
 	"R P D        retry, park or discard the chosen message, after a question",
 	"R D          redrive or discard the chosen dead letter, after a question",
+	"p            list the pauses: P pauses all publishing, R ends the chosen one",
 	"< >          sort by the previous or next column",
 	"r            reverse the sort order",
-	"space        pause",
+	"space        pause the screen",
 	"+ -          double or halve the refresh interval",
 	"Ctrl-L       redraw the screen",
 	"q            quit",
@@ -367,9 +368,11 @@ add_replies(TopFrame *frame, const TopAction *action)
 
 	if (action->step == STEP_ASKING)
 		put(&parts, TOP_BOLD "y" TOP_PLAIN " yes");
+	else if (action->step == STEP_FOLLOWING)
+		put(&parts, "Waiting for the sidecar  " TOP_BOLD "Esc" TOP_PLAIN " go back, without cancelling");
 	else
 		put(&parts, "Waiting for the server");
-	if (action->step != STEP_ACTING)
+	if (action->step == STEP_LOOKING || action->step == STEP_ASKING)
 		put(&parts, TOP_BOLD "n" TOP_PLAIN " no");
 	if (action->step == STEP_ASKING && top_offers_all(action))
 		put(&parts, TOP_BOLD "a" TOP_PLAIN " retry all %s parked messages of %s", top_fact(action, "in_queue"),
@@ -402,6 +405,10 @@ add_keys(TopFrame *frame, const TopState *state, const TopSnapshot *now)
 		put(&parts, TOP_BOLD "R" TOP_PLAIN " retry  " TOP_BOLD "P" TOP_PLAIN " park  " TOP_BOLD "D" TOP_PLAIN " discard");
 	if (has_row && state->view == TOP_DEAD && now->server.may_redrive)
 		put(&parts, TOP_BOLD "R" TOP_PLAIN " redrive  " TOP_BOLD "D" TOP_PLAIN " discard");
+	if (!state->help && state->view == TOP_PAUSES && now->server.may_pause)
+		put(&parts, TOP_BOLD "P" TOP_PLAIN " pause all  " TOP_BOLD "R" TOP_PLAIN " end pause");
+	if (!state->help && state->view == TOP_HEALTH)
+		put(&parts, "p pauses");
 	if (has_row && !state->details && (state->view == TOP_FAILING || state->view == TOP_DEAD))
 		put(&parts, "Enter details");
 	if (!state->help && !state->details && state->view == TOP_FAILING)
@@ -452,7 +459,7 @@ add_heading(TopFrame *frame, const TopState *state, const TopSnapshot *now)
 			top_frame_add(frame, TOP_WARN "%s more not listed." TOP_PLAIN " Press / to find an event by its id.",
 						  top_number(unlisted).text);
 	}
-	else
+	if (!state->interactive || state->view >= TOP_TABS)
 		top_frame_add(frame, "%s:", title);
 }
 

@@ -247,11 +247,21 @@ take_call_result(TopLink *link, PGresult *result)
 	PQclear(result);
 }
 
+/* Whether a call has returned a count above 0, "true" or the id of a request. */
+bool
+top_has_effect(const PGresult *result)
+{
+	const char *value = PQntuples(result) == 1 ? PQgetvalue(result, 0, 0) : "";
+
+	return value[0] != '\0' && strcmp(value, "0") != 0 && strcmp(value, "false") != 0;
+}
+
 /* A step of a call has all its results. What has changed nothing is rolled back, with all that it has prepared. */
 static void
 continue_call(TopLink *link)
 {
-	static const Oid types[TOP_PARAMETERS] = {TEXT_OID, TEXT_OID, TEXT_OID, TEXT_OID, TEXT_OID, TEXT_OID, TEXT_OID};
+	static const Oid types[TOP_PARAMETERS] = {
+		TEXT_OID, TEXT_OID, TEXT_OID, TEXT_OID, TEXT_OID, TEXT_OID, TEXT_OID, TEXT_OID, TEXT_OID};
 	TopCall    *call = &link->call;
 	bool		is_refused = call->error[0] != '\0';
 
@@ -271,8 +281,7 @@ continue_call(TopLink *link)
 	}
 	else
 	{
-		bool		commits = call->writes && !is_refused && PQntuples(call->result) == 1 &&
-			strtod(PQgetvalue(call->result, 0, 0), NULL) > 0;
+		bool		commits = call->writes && !is_refused && top_has_effect(call->result);
 
 		call->is_in_doubt = commits;
 		await_answer(link, PQsendQuery(link->connection, commits ? "COMMIT" : "ROLLBACK"), LINK_END);

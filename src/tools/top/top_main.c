@@ -134,9 +134,10 @@ static void
 take_snapshot(Top *top, TopSnapshot *taken)
 {
 	TopState   *state = &top->state;
+	bool		has_actions = taken->view == TOP_FAILING || taken->view == TOP_DEAD || taken->view == TOP_PAUSES;
 
 	/* A key acts on the chosen row, so a refresh must not put another one under the cursor. */
-	if (top->now != NULL && state->chosen_source >= 0 && (taken->view == TOP_FAILING || taken->view == TOP_DEAD))
+	if (top->now != NULL && state->chosen_source >= 0 && has_actions)
 	{
 		state->chosen_source = state->followed = top_same_row(top->now, state->chosen_source, taken);
 		state->has_lost_row = state->followed < 0 && !top->has_acted;
@@ -247,7 +248,7 @@ enter(Top *top)
 		go_to(top, state->view == TOP_TYPES ? TOP_SUBJECTS : TOP_DEAD, type);
 }
 
-/* The next or previous view that this database has for this role. */
+/* The next or previous tab that this database has for this role. */
 static void
 go_beside(Top *top, int step)
 {
@@ -255,7 +256,7 @@ go_beside(Top *top, int step)
 
 	do
 		view = (TopViewId) (((int) view + step + TOP_VIEWS) % TOP_VIEWS);
-	while (top_server_lacks(&top->now->server, view) != NULL);
+	while (view >= TOP_TABS || top_server_lacks(&top->now->server, view) != NULL);
 	go_to(top, view, "");
 }
 
@@ -264,7 +265,7 @@ act(Top *top, int key)
 {
 	const TopState *state = &top->state;
 
-	if (!state->help && top->now->view == state->view && state->chosen_source >= 0)
+	if (!state->help && top->now->view == state->view && top_server_lacks(&top->now->server, state->view) == NULL)
 		top_action_begin(&top->action, key, top->now, state->chosen_source);
 }
 
@@ -408,6 +409,9 @@ handle_key(Top *top, int key)
 			state->help = !state->help;
 			state->scroll = 0;
 			break;
+		case 'p':
+			go_to(top, TOP_PAUSES, "");
+			break;
 		case '/':
 			begin_search(top);
 			break;
@@ -519,7 +523,10 @@ run_screen(Top *top)
 		}
 		make_frame(top);
 		top_screen_show(&top->frame);
-		wait_for(top, top->state.paused || top->state.details ? -1 : top->next_us, true);
+		if (top->action.step == STEP_FOLLOWING)
+			wait_for(top, top->action.due_us, true);
+		else
+			wait_for(top, top->state.paused || top->state.details ? -1 : top->next_us, true);
 		while ((key = getch()) != ERR)
 		{
 			take_key(top, key);

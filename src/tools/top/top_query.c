@@ -16,10 +16,11 @@ const char top_setup_query[] =
 	"   WHERE n.nspname = 'outbox' AND c.relkind IN ('r', 'v'))"
 	" SELECT 'extension' FROM pg_extension WHERE extname = 'outbox'"
 	" UNION ALL SELECT 'kit with queues' FROM relations WHERE relname = 'source_queues'"
+	" UNION ALL SELECT 'kit with requests' FROM relations WHERE relname = 'source_request'"
 	" UNION ALL SELECT 'some of ' || relname FROM relations WHERE has_any_column_privilege(oid, 'SELECT')"
 	" UNION ALL SELECT 'all of ' || relname FROM relations WHERE has_table_privilege(oid, 'SELECT')"
 	" UNION ALL SELECT 'calls ' || p.proname FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace"
-	"   WHERE n.nspname = 'outbox' AND p.proname IN ('health', 'retry_parked', 'redrive')"
+	"   WHERE n.nspname = 'outbox' AND p.proname IN ('health', 'retry_parked', 'redrive', 'pause')"
 	"     AND has_function_privilege(p.oid, 'EXECUTE')";
 
 #define CLOCK "SELECT current_database(), to_char(clock_timestamp(), 'HH24:MI:SS'), extract(epoch FROM clock_timestamp())"
@@ -86,6 +87,7 @@ top_server_read(TopServer *server, const PGresult *facts)
 
 	*server = (TopServer) {
 		.is_source = !has_fact(facts, "extension"),
+		.has_requests = has_fact(facts, "kit with requests"),
 		.is_consumer = is_consumer,
 		.has_stream_status = has_fact(facts, "all of stream_status"),
 		.has_bridge_status = has_fact(facts, "all of bridge_status"),
@@ -97,6 +99,7 @@ top_server_read(TopServer *server, const PGresult *facts)
 		.reads_events = has_fact(facts, "all of events"),
 		.may_retry = has_fact(facts, "calls retry_parked"),
 		.may_redrive = has_fact(facts, "calls redrive"),
+		.may_pause = has_fact(facts, "calls pause"),
 	};
 	return !server->is_source || has_fact(facts, "kit with queues");
 }
@@ -105,10 +108,12 @@ top_server_read(TopServer *server, const PGresult *facts)
 const char *
 top_server_lacks(const TopServer *server, TopViewId view)
 {
+	bool		is_reported = server->has_requests && (view == TOP_DEAD || view == TOP_BLOCKED || view == TOP_PAUSES);
+
 	if (view == TOP_SUBSCRIPTIONS || view == TOP_FAILING)
 		return NULL;
-	if (server->is_source && view != TOP_HEALTH)
-		return "This view is on the sidecar, so run outbox-top there. A source has health, subscriptions and failing.";
+	if (server->is_source && view != TOP_HEALTH && !is_reported)
+		return "This view is on the sidecar, so run outbox-top there.";
 	if (server->is_consumer)
 		return "This view needs outbox.grant_monitor(). A consumer has subscriptions and failing.";
 	return NULL;
@@ -167,6 +172,8 @@ rows_query(const TopServer *server, TopViewId id, const char *filter)
 
 	if (top_server_lacks(server, id) != NULL)
 		return strdup(NOTHING);
+	if (server->is_source && view->source_query != NULL)
+		query = view->source_query;
 	filtered = with_filter(query, filter);
 	if (filtered == NULL || !view->reads_messages)
 		return filtered;

@@ -119,6 +119,10 @@ effect_of(const TopAction *action)
 			return effect_of_redrive(action);
 		case VERB_DISCARD_DEAD:
 			return effect_of_discarding_dead(action);
+		case VERB_PAUSE:
+			return "No event is published until you end the pause. Enqueueing goes on, so the backlog grows.";
+		case VERB_RESUME:
+			return "Its events are published again, unless another pause covers them.";
 		default:
 			return effect_of_retry(action);
 	}
@@ -133,6 +137,8 @@ add_headline(TopFrame *frame, const TopAction *action)
 		[VERB_DISCARD] = "Discard this message?",
 		[VERB_REDRIVE] = "Redrive this dead letter?",
 		[VERB_DISCARD_DEAD] = "Discard this dead letter?",
+		[VERB_PAUSE] = "Pause all publishing?",
+		[VERB_RESUME] = "End this pause?",
 	};
 
 	if (action->verb == VERB_RETRY_ALL)
@@ -170,6 +176,17 @@ add_event(TopFrame *frame, const TopAction *action)
 		top_frame_add(frame, TOP_DIM "with it    " TOP_PLAIN "%s", counted(behind, "parked dead letter").text);
 }
 
+static void
+add_pause(TopFrame *frame, const TopAction *action)
+{
+	const char *type = action->event[EVENT_AGGREGATE_TYPE];
+	const char *subject = action->event[EVENT_SUBJECT];
+
+	top_frame_add(frame, TOP_DIM "type       " TOP_PLAIN "%s", type == NULL ? "(all)" : cleaned(type).text);
+	top_frame_add(frame, TOP_DIM "subject    " TOP_PLAIN "%s", subject == NULL ? "(all)" : cleaned(subject).text);
+	top_frame_add(frame, TOP_DIM "reason     " TOP_PLAIN "%s", cleaned(top_fact(action, "reason")).text);
+}
+
 void
 top_question_make(TopFrame *frame, const TopAction *action)
 {
@@ -182,9 +199,15 @@ top_question_make(TopFrame *frame, const TopAction *action)
 	}
 	top_frame_add(frame, "%s", "");
 	add_headline(frame, action);
-	add_event(frame, action);
+	if (action->verb == VERB_RESUME)
+		add_pause(frame, action);
+	else if (action->verb != VERB_PAUSE)
+		add_event(frame, action);
 	top_frame_add(frame, "%s", "");
-	top_frame_paragraph(frame, TOP_PLAIN, effect_of(action));
+	top_frame_paragraph(frame, TOP_PLAIN, action->step == STEP_FOLLOWING ? action->answer : effect_of(action));
+	if (action->step == STEP_FOLLOWING && action->is_late)
+		top_frame_paragraph(frame, TOP_WARN,
+							"No sidecar has carried it out yet. Check that one runs. The request stays until then.");
 }
 
 /* ------------------------------------------------------------------- answers */
@@ -207,6 +230,10 @@ say_success(TopAction *action, long count)
 	else if (action->verb == VERB_REDRIVE)
 		snprintf(out, size, "Asked to redrive event %s: %s will be sent again, unless somebody has just discarded it.",
 				 id.text, counted(count, "event").text);
+	else if (action->verb == VERB_PAUSE)
+		snprintf(out, size, "Paused all publishing.");
+	else if (action->verb == VERB_RESUME)
+		snprintf(out, size, "Ended the pause.");
 	else if (action->verb == VERB_RETRY_ALL)
 		snprintf(out, size, "%s will be tried again.", counted(count, "message").text);
 	else
@@ -221,6 +248,10 @@ reason_for_nothing(const TopAction *action, const TopCall *call)
 
 	if (action->verb == VERB_RETRY_ALL)
 		return "no parked message is left to retry.";
+	if (action->verb == VERB_PAUSE)
+		return "all publishing is paused already.";
+	if (action->verb == VERB_RESUME)
+		return "this pause has ended meanwhile.";
 	if (is_of_failing && PQntuples(call->result) > 0)
 		return "a handler or another session has this message right now. Try again.";
 	return "this event has been handled, retried, parked or discarded meanwhile.";

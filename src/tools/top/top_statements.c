@@ -2,7 +2,8 @@
  * top_statements.c
  *	  The SQL of outbox-top's actions. All statements get the same parameters,
  *	  as text: $1 the event's id, $2 the stream, $3 the queue, $4 the message's id
- *	  or the dead letter's failed_at, $5 and $6 the aggregate.
+ *	  or the time of the dead letter or pause, $5 and $6 the aggregate, $8 the
+ *	  pause's subject, $9 the id of the request.
  *
  * A null id or event_id would mean "all" to the functions. So each call takes
  * its arguments from the event's row, and is not made if that row has gone.
@@ -55,20 +56,30 @@ static const char retry_all[] =
 
 /* -------------------------------------------------------------- dead letters */
 
+/* A sidecar may get a request much later. By then, the event may have failed again. */
+#define THIS_FAILURE \
+	"event_id => d.event_id, failed_after => d.failed_at, failed_before => d.failed_at + interval '1 microsecond'"
 #define THIS_DEAD_LETTER \
-	" FROM outbox.dead_letters d WHERE d.position = (SELECT outbox.position_of($1::uuid))" \
-	" AND d.failed_at IS NOT DISTINCT FROM $4::timestamptz"
+	" FROM outbox.dead_letters d WHERE d.event_id = $1::uuid AND d.failed_at IS NOT DISTINCT FROM $4::timestamptz"
 
 static const char look_at_dead_letter[] =
 	"SELECT d.state, d.attempts, (SELECT count(*) FROM outbox.dead_letters o"
 	"   WHERE o.agg_hash = d.agg_hash AND o.state = 'parked' AND o.position <> d.position) AS behind" THIS_DEAD_LETTER;
 
-static const char redrive[] = "SELECT outbox.redrive(event_id => d.event_id)" THIS_DEAD_LETTER;
+static const char redrive[] = "SELECT outbox.redrive(" THIS_FAILURE ")" THIS_DEAD_LETTER;
 
 /* With nothing but its id, discard() would also give up an event that somebody has just redriven. */
 static const char discard_dead_letter[] =
-	"SELECT outbox.discard('discarded in outbox-top', event_id => d.event_id,"
-	" error_code => d.error_code)" THIS_DEAD_LETTER;
+	"SELECT outbox.discard('discarded in outbox-top', " THIS_FAILURE ", error_code => d.error_code)" THIS_DEAD_LETTER;
+
+/* ------------------------------------------------------- pauses and requests */
+
+#define THIS_PAUSE \
+	" FROM outbox.pauses WHERE (paused_at, aggregate_type, subject) IS NOT DISTINCT FROM ($4::timestamptz, $5, $8)"
+
+static const char look_at_request[] =
+	"SELECT result, state, last_error, requested_at < now() - interval '5 s' AS is_late"
+	" FROM outbox.requests WHERE request_id = $9::uuid";
 
 /* ------------------------------------------------------------------ payloads */
 
@@ -79,7 +90,7 @@ static const char discard_dead_letter[] =
 static const char payload_of_event[] =
 	PAYLOAD_START " FROM (SELECT coalesce(payload_bytes,"
 				  " convert_to(coalesce(payload::text, payload_text), 'UTF8')) AS data"
-				  " FROM outbox.events WHERE position = (SELECT outbox.position_of($1::uuid)) OFFSET 0) e";
+				  " FROM outbox.events WHERE event_id = $1::uuid LIMIT 1) e";
 
 /* The query for the payload of a row of the views failing and dead; NULL: the role may not read it. */
 const char *
@@ -98,10 +109,12 @@ top_payload_query(const TopSnapshot *now, int row)
 	return NULL;
 }
 
-/* The query for the facts of an action's question. It yields no row if the event has gone. */
+/* The query for the facts of an action's question, or of its request. It yields no row if that has gone. */
 const char *
 top_look_query(const TopAction *action)
 {
+	if (action->step == STEP_FOLLOWING)
+		return look_at_request;
 	switch (action->verb)
 	{
 		case VERB_SHOW_PAYLOAD:
@@ -111,6 +124,10 @@ top_look_query(const TopAction *action)
 		case VERB_REDRIVE:
 		case VERB_DISCARD_DEAD:
 			return look_at_dead_letter;
+		case VERB_PAUSE:
+			return "SELECT";
+		case VERB_RESUME:
+			return "SELECT reason" THIS_PAUSE;
 		default:
 			return look_at_message;
 	}
@@ -119,6 +136,8 @@ top_look_query(const TopAction *action)
 /*
  * The statement of a confirmed action. It yields the number of the events that
  * it has changed, or no row if the event is not in the state of the question.
+ * That of a pause yields "true" or "false". On a source, that of a dead letter
+ * or a pause yields the id of a request instead.
  */
 const char *
 top_act_query(const TopAction *action)
@@ -139,6 +158,10 @@ top_act_query(const TopAction *action)
 			return redrive;
 		case VERB_DISCARD_DEAD:
 			return discard_dead_letter;
+		case VERB_PAUSE:
+			return "SELECT outbox.pause(reason => 'paused in outbox-top')::text";
+		case VERB_RESUME:
+			return "SELECT outbox.resume(aggregate_type, subject)::text" THIS_PAUSE;
 		default:
 			return is_parked ? IF_PARKED(RETRY) : AFTER_PARKING(RETRY);
 	}

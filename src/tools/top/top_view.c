@@ -87,7 +87,8 @@ static const char failing_query[] =
 static const char dead_query[] =
 	"SELECT event_id, extract(epoch FROM clock_timestamp() - failed_at) AS failed_ago, " DEAD_COLUMNS
 	" FROM (SELECT %s::text AS of_type) wanted, LATERAL ("
-	"   SELECT event_id, " DEAD_COLUMNS " FROM outbox.report_dead_letters(200, of_type)"
+	"   (SELECT event_id, " DEAD_COLUMNS " FROM outbox.dead_letters WHERE of_type IS NULL OR aggregate_type = of_type"
+	"    ORDER BY failed_at DESC NULLS LAST, position DESC LIMIT 200)"
 	"   UNION"
 	"   (SELECT DISTINCT ON (agg_hash) event_id, " DEAD_COLUMNS " FROM outbox.dead_letters"
 	"    WHERE state = 'parked' AND (of_type IS NULL OR aggregate_type = of_type)"
@@ -204,6 +205,9 @@ const TopView top_views[TOP_VIEWS] = {
 		.title = "Blocked",
 		.query = "SELECT aggregate_type, aggregate_id, extract(epoch FROM pg_catalog.clock_timestamp() - since) AS age, depth, attempts, -extract(epoch FROM pg_catalog.clock_timestamp() - next_attempt_at) AS next_attempt_in, reason, error_code, last_error, head_event_id"
 				 " FROM outbox.report_blocked(200, %s)",
+		.source_query = "SELECT aggregate_type, aggregate_id, extract(epoch FROM age) AS age, depth, attempts,"
+						" NULL AS next_attempt_in, reason, error_code, last_error, head_event_id"
+						" FROM outbox.blocked_aggregates ORDER BY head_position LIMIT 200",
 		.keys = 2,
 		.sort = 2,
 		.down = true,
@@ -296,6 +300,21 @@ const TopView top_views[TOP_VIEWS] = {
 			{"ID", 3, TOP_TEXT, 8, 2},
 			{"EVENT", 4, TOP_TEXT, 8, 4},
 			{"ERROR", 8, TOP_TEXT, 16, 3},
+		},
+	},
+	[TOP_PAUSES] = {
+		.name = "pauses",
+		.title = "Pauses",
+		.query = "SELECT paused_at, aggregate_type, subject, extract(epoch FROM clock_timestamp() - paused_at) AS age,"
+				 " paused_by, reason FROM outbox.pauses",
+		.keys = 3,
+		.down = true,
+		.columns = {
+			{"AGE", 3, TOP_AGE, 0, 0},
+			{"TYPE", 1, TOP_TEXT, 8, 0},
+			{"SUBJECT", 2, TOP_TEXT, 12, 0},
+			{"BY", 4, TOP_TEXT, 8, 2},
+			{"REASON", 5, TOP_TEXT, 16, 1},
 		},
 	},
 };
@@ -477,7 +496,7 @@ top_field(const PGresult *result, int row, const char *name)
 {
 	int			column = PQfnumber(result, name);
 
-	if (column < 0 || row >= PQntuples(result) || PQgetisnull(result, row, column))
+	if (column < 0 || row < 0 || row >= PQntuples(result) || PQgetisnull(result, row, column))
 		return NULL;
 	return PQgetvalue(result, row, column);
 }

@@ -1,4 +1,4 @@
-# Retrying, parking, discarding and redriving from the screen of outbox-top, as each kind of role.
+# Retrying, parking, discarding, redriving and pausing from the screen of outbox-top, as each kind of role.
 
 use strict;
 use warnings;
@@ -267,8 +267,8 @@ if (with_kit())
 	shows(qr/\(source\).*^Waiting 0  Messages failing 1  parked 1.*on the sidecar.*^SUBSCRIPTION/ms, 'a source');
 	press('8', qr/^warning +messages_parked/m, 'has its health');
 	press('9', qr{^OUTBOX/billing }m, 'and its queues');
-	press('5', words('This view is on the sidecar'), 'and says where the other views are');
-	is_deeply([ map { s/,.*//sr } plain_top($node, qw(monitor -v dead)) ],
+	press('4', words('This view is on the sidecar'), 'and says where the other views are');
+	is_deeply([ map { s/,.*//sr } plain_top($node, qw(monitor -v relays)) ],
 		[ 2, '', 'outbox-top: This view is on the sidecar' ], 'also in a pipe');
 	open_top($relay, qw(monitor -v failing));
 	shows(qr/^Queues are on the source$/m, 'the sidecar does not claim that nothing fails');
@@ -447,6 +447,132 @@ sql(q{SELECT outbox.enqueue('big', 'third', 'follower', '{}') FROM generate_seri
 wait_for_query($relay, 'postgres', 'SELECT count(*) = 211 FROM outbox.dead_letters');
 is(join(' ', (plain_top($relay, qw(monitor -v dead)))[1] =~ /(?<!aggregate) big +third +(\w+)/g), 'follower ' x 200 . 'cause',
 	'many parked dead letters do not hide their cause');
+
+note "on call, with nothing but the application's database";
+sql(q{CREATE ROLE on_call LOGIN; SELECT outbox.grant_operator('on_call'), outbox.grant_reader('on_call')});
+
+sub wait_for { return wait_for_query($node, 'postgres', $_[0], expected => $_[1] // 't') }
+
+my $dead_ids = q{SELECT coalesce(string_agg(aggregate_id, ' ' ORDER BY position), 'none') FROM outbox.dead_letters};
+
+wait_for('SELECT count(*) = 211 FROM outbox.dead_letters');
+like((plain_top($node, qw(monitor -v dead)))[1], qr/ big +third +cause /, 'it lists the dead letters');
+like((plain_top($node, qw(monitor -v blocked)))[1], qr/^big +third +\S+ +210 +1 +- +parked /m, 'and what they block');
+on_relay(q{SELECT outbox.discard('unwanted', aggregate_id => 'third')});
+wait_for($dead_ids, 'none');
+
+# Makes the newest dead letter, and opens a screen on which it is chosen.
+sub choose_new_dead_letter
+{
+	my ($name) = @_;
+
+	sql("SELECT outbox.enqueue_text('big', '$name', 'e', repeat('SECRET', 1000), event_id => id_of('$name'))");
+	wait_for("SELECT count(*) = 1 FROM outbox.dead_letters WHERE aggregate_id = '$name'");
+	open_top($node, qw(on_call -v dead));
+	return uuid($name);
+}
+
+sub failed_at { return sql("SELECT failed_at FROM outbox.dead_letters WHERE aggregate_id = '$_[0]'") }
+
+$dead = choose_new_dead_letter('kept');
+my $failed_at = failed_at('kept');
+press("\rjjj", words('payload (cut short: the first 2000 of 6000 bytes)', 'SECRET'), 'the details have the payload');
+press('R', words('Redrive this dead letter?', $dead, 'big kept'), 'R asks');
+press('y', words("redrive event $dead: 1 event will be sent again"), 'y redrives, and tells the result');
+ok(wait_for("SELECT failed_at > '$failed_at' FROM outbox.dead_letters"), 'it was sent again');
+$dead = choose_new_dead_letter('unwanted');
+press('D', words('Discard this dead letter?', $dead), 'D asks');
+press('y', words("Discarded event $dead."), 'y discards');
+ok(wait_for($dead_ids, 'kept'), 'that one alone');
+
+open_top($node, qw(monitor -v dead));
+press('D', words('Your role may only read.', 'An operator'), 'a monitor is told who may discard');
+press('enter', words('payload Only readers'), 'and who may read the payload');
+press('p', qr/^Pauses:.*^\(none\)/ms, 'p lists the pauses');
+press('P', words('Your role may only read.', 'An operator'), 'a monitor is told who may pause');
+
+note 'pauses';
+my $pauses = q{SELECT string_agg(concat_ws(' ', aggregate_type, subject, paused_by), ', ') FROM outbox.pauses};
+open_top($node, qw(on_call -v pauses));
+press('P', words('Pause all publishing?', 'y yes'), 'P asks');
+press('n', qr/^\(none\).*P pause all/ms, 'n pauses nothing');
+press('P', words('Pause all publishing?', 'y yes'), 'P asks again');
+press('y', words('Paused all publishing.', 'on_call paused in outbox-top'), 'y pauses, and the list has the pause');
+is(on_relay($pauses), 'on_call', 'the relay has it too');
+press('P', words('Pause all publishing?', 'y yes'), 'P asks during a pause');
+press('y', words('Nothing was changed: all publishing is paused already.'), 'and does not claim a second one');
+sql(q{SELECT outbox.pause('order', 'outbox.order.>', 'a migration')});
+shows(qr/ order +outbox\.order\.> +postgres +a migration/, "a colleague's pause is listed");
+press('R', words('End this pause?', 'type (all)', 'subject (all)', 'y yes'), 'R asks about the row that was chosen');
+press('y', words('Ended the pause.'), 'y ends it');
+is(on_relay($pauses), 'order outbox.order.> postgres', 'and no other');
+open_top($node, qw(on_call -v pauses));
+press('R', words('End this pause?', 'type order', 'subject outbox.order.>', 'y yes'), 'R names a type and a subject');
+sql(q{SELECT outbox.resume('order', 'outbox.order.>'); SELECT outbox.pause('order', 'outbox.order.>', 'another')});
+wait_for('SELECT reason FROM outbox.pauses', 'another');
+press('y', words('Nothing was changed: this pause has ended meanwhile.', 'another'), 'y does not end a newer pause');
+press('jR', words('End this pause?', 'another', 'y yes'), 'which has its own question');
+press('y', words('Ended the pause.', '(none)'), 'and then ends');
+
+if (with_kit())
+{
+	my $claim = qr/Discarded|will be sent|Nothing was changed/;
+	my $waiting = q{SELECT request_id FROM outbox.requests WHERE state = 'waiting'};
+
+	note 'requests';
+	on_relay(q{CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN RAISE E'not\033[2J now'; END$$;
+		CREATE TRIGGER refuse BEFORE INSERT ON outbox.pauses EXECUTE FUNCTION refuse()});
+	press('P', words('Pause all publishing?', 'y yes'), 'P asks');
+	press('y', words('Nothing was changed: not?[2J now'), "the sidecar's error is shown");
+	on_relay('DROP FUNCTION refuse CASCADE');
+
+	$dead = choose_new_dead_letter('late');
+	press(' D', words('Discard this dead letter?', $dead), 'D asks, on a screen that does not refresh');
+	$relay->stop;
+	press('y', words($dead, 'Requested', 'Waiting for the sidecar'), 'without a sidecar, y only makes a request');
+	press('yjDyRy', words($dead, 'No sidecar has carried it out'), 'and the screen says so after a while');
+	unlike(terminal()->raw, $claim, 'it claims no outcome');
+	like(sql($waiting), qr/\A\S{36}\z/, 'keys that are pressed meanwhile make no other request');
+	$relay->start;
+	shows(words("Discarded event $dead."), 'the outcome comes with the sidecar');
+	ok(wait_for($dead_ids, 'kept'), 'and the other dead letter stays');
+
+	$dead = choose_new_dead_letter('contested');
+	$relay->stop;
+	sql("SELECT outbox.discard('first', '$dead')");
+	press('R', words('Redrive this dead letter?', $dead), "R asks while a colleague's discard waits");
+	press('y', words('Waiting for the sidecar'), 'y makes a request');
+	wait_for(q{SELECT count(*) = 2 FROM outbox.requests WHERE state = 'waiting'});
+	$relay->start;
+	shows($changed, 'a result of 0 is no success');
+	wait_for($dead_ids, 'kept');
+
+	open_top($node, qw(on_call -v dead));
+	$relay->stop;
+	press('D', words('Discard this dead letter?', uuid('kept')), 'D asks');
+	press('y', words('Waiting for the sidecar'), 'y makes a request');
+	my $request = sql($waiting);
+	press('escape', words('Requested', $request, 'outbox.requests', 'q quit'), 'Esc stops waiting, and names it');
+
+	# The request is held back until the event has failed once more.
+	sql("UPDATE outbox.source_request SET state = 'held' WHERE request_id = '$request'");
+	$failed_at = failed_at('kept');
+	$relay->start;
+	sql('SELECT outbox.redrive()');
+	wait_for("SELECT failed_at > '$failed_at' FROM outbox.dead_letters");
+	sql("UPDATE outbox.source_request SET state = 'waiting' WHERE request_id = '$request'");
+	wait_for("SELECT state FROM outbox.requests WHERE request_id = '$request'", 'done');
+	is(sql($dead_ids), 'kept', 'a late request does not discard a failure that nobody was asked about');
+
+	open_top($node, qw(on_call -v pauses));
+	$relay->stop;
+	press('P', words('Pause all publishing?', 'y yes'), 'P asks');
+	press('y', words('Waiting for the sidecar'), 'y makes a request');
+	sql(q{SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'on_call'});
+	shows(words('The outcome of request', sql($waiting), 'is not known'), 'a lost connection is no outcome');
+	sql(q{DELETE FROM outbox.source_request WHERE state = 'waiting'});
+	$relay->start;
+}
 
 note 'a commit without an answer';
 $holder->quit;
