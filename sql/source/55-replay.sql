@@ -135,8 +135,9 @@ LANGUAGE plpgsql AS $$
 DECLARE
     trimmed outbox.source_horizon := (SELECT h FROM outbox.source_horizon h WHERE h.cause = 'trimmed');
 BEGIN
-    -- Only a replay that another sidecar has planned for its own log can begin so early.
-    IF EXISTS (SELECT FROM outbox.source_horizon h WHERE h.cause <> 'trimmed' AND h.up_to >= from_time) THEN
+    -- Only a replay that another sidecar has planned for its own log can be before all recorded positions.
+    IF EXISTS (SELECT FROM outbox.source_horizon h WHERE h.cause <> 'trimmed' AND h.up_to >= from_time)
+        AND NOT EXISTS (SELECT FROM outbox.source_sent s WHERE s.lowest <= after + 1) THEN
         RAISE object_not_in_prerequisite_state USING
             MESSAGE = 'the source has no ce-sequence for the oldest events; start a new replay with a later from_time';
     ELSIF (trimmed.up_to >= from_time) IS NOT TRUE THEN
@@ -161,6 +162,9 @@ BEGIN
     ELSIF NOT EXISTS (SELECT FROM outbox.source_receipt r WHERE r.id >= (request->>'receipt')::bigint) THEN
         RAISE serialization_failure USING MESSAGE = 'the source was set back, and the sidecar has not read it since',
             HINT = 'Wait until the state in outbox.bridge_status is active.';
+    ELSIF EXISTS (SELECT FROM outbox.source_resent r WHERE r.reserved >= (request->>'up_to')::bigint) THEN
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = 'outbox.source_resend() has given the events new positions; start a new replay instead';
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.source_check_replayer IS
@@ -181,6 +185,23 @@ END $$;
 COMMENT ON FUNCTION outbox.source_next_blocks IS
 'part of outbox.source_read(): narrows the positions that a replay has left to those that one call covers';
 
+-- It leaves out the events that wait for an operator or for their time, as any replay does.
+CREATE OR REPLACE FUNCTION outbox.source_has_pending(from_time timestamptz, to_time timestamptz) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (
+        WITH pending AS MATERIALIZED (
+            SELECT e.aggregate_type, e.aggregate_id, e.created_at, e.not_before FROM outbox.source_event e
+            WHERE e.n = ANY (ARRAY(SELECT outbox.pending_positions(10000))))
+        SELECT p.aggregate_type, p.aggregate_id FROM pending p
+        WHERE p.created_at BETWEEN from_time AND to_time
+          AND p.aggregate_type NOT IN (SELECT s.aggregate_type FROM outbox.pauses s WHERE s.aggregate_type IS NOT NULL)
+        EXCEPT SELECT p.aggregate_type, p.aggregate_id FROM pending p WHERE p.not_before > clock_timestamp()
+        EXCEPT SELECT d.aggregate_type, d.aggregate_id FROM outbox.dead_letters d WHERE d.state <> 'skipped');
+END $$;
+COMMENT ON FUNCTION outbox.source_has_pending IS
+'part of outbox.source_read(): whether a sidecar has yet to publish or to report events of this time';
+
 -- Each call of outbox.source_find_aggregate() reads all events of the aggregate, so a scan is cheaper for a large one.
 CREATE OR REPLACE FUNCTION outbox.source_replay_plan(filter jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
@@ -188,10 +209,13 @@ DECLARE
 BEGIN
     RETURN coalesce((SELECT to_jsonb(h) FROM outbox.source_horizon h ORDER BY h.up_to DESC LIMIT 1), '{}')
         || jsonb_build_object('by_aggregate', filter->'aggregate_id' IS NOT NULL
-                              AND (SELECT count(*) FROM outbox.source_aggregate_numbers(filter, large)) < large);
+                              AND (SELECT count(*) FROM outbox.source_aggregate_numbers(filter, large)) < large)
+        || jsonb_build_object('has_pending', filter->'from_time' IS NOT NULL AND outbox.source_has_pending(
+                                  (filter->>'from_time')::timestamptz, (filter->>'to_time')::timestamptz));
 END $$;
 COMMENT ON FUNCTION outbox.source_replay_plan IS
-'part of outbox.source_read(): the horizon, and whether a replay should use the index of the aggregates';
+'part of outbox.source_read(): the horizon, whether a replay should use the index of the aggregates, and whether
+it should wait';
 
 -- The key "replay" says what the sidecar wants: horizon, survey, details or events. The answer names the position that
 -- the call has reached. Events follow it, with their positions in the first column. They may end before that position,

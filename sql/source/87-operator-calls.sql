@@ -17,9 +17,9 @@ BEGIN
     IF length(call) > most THEN
         RAISE program_limit_exceeded USING MESSAGE = 'the arguments of a request are too long',
             DETAIL = format('They have %s bytes, and the limit is %s.', length(call), most), HINT = 'Shorten them.';
-    ELSIF job IS NOT NULL
+    ELSIF arguments->'batch_id' IS NOT NULL
         AND NOT EXISTS (SELECT FROM outbox.source_request q WHERE q.request_id = job AND q.action = 'replay') THEN
-        RAISE undefined_object USING MESSAGE = format('there is no replay %s', job), HINT = 'See outbox.replays.';
+        RAISE undefined_object USING MESSAGE = format('there is no replay %L', job), HINT = 'See outbox.replays.';
     END IF;
     INSERT INTO outbox.source_request (request_id, action, replay, call)
     VALUES (id, action, CASE action WHEN 'replay' THEN id ELSE job END, call);
@@ -140,14 +140,14 @@ COMMENT ON FUNCTION outbox.replay IS
 Without a target, it counts the published events that the source keeps';
 
 CREATE OR REPLACE FUNCTION outbox.replay_cancel(batch_id uuid)
-RETURNS uuid LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+RETURNS uuid LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN outbox.source_ask('replay_cancel', jsonb_build_object('batch_id', batch_id));
 END $$;
 COMMENT ON FUNCTION outbox.replay_cancel IS 'asks the sidecar to cancel a replay, and returns the id of the request';
 
 CREATE OR REPLACE FUNCTION outbox.replay_resume(batch_id uuid)
-RETURNS uuid LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+RETURNS uuid LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN outbox.source_ask('replay_resume', jsonb_build_object('batch_id', batch_id));
 END $$;

@@ -1,5 +1,26 @@
 -- ------------------------------------------ the health of sidecars and requests
 
+-- With routes, only the aggregate types of that stream are sent. A partition's types also go to its other partitions.
+CREATE OR REPLACE FUNCTION outbox.source_refill_calls(stream text) RETURNS text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    routed text[];
+    own text[];
+BEGIN
+    SELECT array_agg(r->>'aggregate_type'),
+           array_agg(r->>'aggregate_type') FILTER (WHERE stream = ANY (outbox.routed_streams(r->>'stream')))
+    INTO routed, own FROM outbox.source_saved('route') r;
+    IF routed IS NULL THEN
+        RETURN format('SELECT batch_id FROM outbox.replay(target_stream => %L);', stream);
+    END IF;
+    RETURN format('SELECT r.batch_id FROM (SELECT DISTINCT aggregate_type FROM outbox.events WHERE %s) e, '
+                  'outbox.replay(aggregate_type => e.aggregate_type, dry_run => false) r;',
+                  concat_ws(' OR ', 'aggregate_type = ANY (' || quote_literal(own) || ')',
+                            (SELECT format('aggregate_type <> ALL (%L)', routed) FROM outbox.source_identity i
+                             WHERE own IS NULL OR stream = ANY (i.streams))));
+END $$;
+COMMENT ON FUNCTION outbox.source_refill_calls IS 'the statement that replays the kept events of a stream into it';
+
 -- A sidecar's remedy is passed on only if it can be followed from here. Any other may name a process or a table of the
 -- sidecar's own server, and could do harm on this one.
 CREATE OR REPLACE FUNCTION outbox.source_remedy(reason text, remedy text) RETURNS text
@@ -21,12 +42,9 @@ BEGIN
         WHEN 'sidecar_denied' THEN
             'Permit the NATS user to publish to the subjects of the events, or restart the sidecar with another login.'
         WHEN 'stream_lost_events' THEN (
-            SELECT format('First prepare the readers, see docs/recovery.md. Then send the kept events again with %s '
-                          'When outbox.replays shows that as done, end the alarm with %s --',
-                          CASE WHEN EXISTS (SELECT FROM outbox.routing)
-                               THEN 'SELECT batch_id FROM outbox.replay(dry_run => false);'
-                               ELSE string_agg(format('SELECT batch_id FROM outbox.replay(target_stream => %L);',
-                                                      l.stream), ' ') END,
+            SELECT format('First prepare the readers, see docs/recovery.md: they get all kept events again, after '
+                          'newer ones. Then run %s When outbox.replays shows all as done, end the alarm with %s --',
+                          string_agg(outbox.source_refill_calls(l.stream), ' '),
                           string_agg(format('SELECT outbox.forget_loss(%L);', l.stream), ' '))
             FROM (SELECT DISTINCT stream FROM outbox.stream_loss) l)
         ELSE 'This concerns the sidecar''s own database. If that has an archive, subscriptions or events of its own, '

@@ -1035,6 +1035,8 @@ BEGIN
           AND (error_code IS NULL OR d.error_code = error_code)
           AND (failed_after IS NULL OR d.failed_at >= failed_after)
           AND (failed_before IS NULL OR d.failed_at < failed_before)
+          -- A discarded one that blocks its aggregate keeps its state until its relay has taken that up.
+          AND d.position NOT IN (SELECT q.position FROM outbox.request q WHERE q.kind = 'x')
         ORDER BY d.position LIMIT max_events;
 END $$;
 CREATE FUNCTION outbox.refuse_overtaken(positions bigint[]) RETURNS void
@@ -1854,7 +1856,7 @@ SELECT j.batch_id, j.state, j.requested_by, j.requested_at, j.source,
        CASE WHEN (SELECT r.rolsuper FROM pg_catalog.pg_roles r WHERE r.rolname = current_user)
             THEN CASE j.source WHEN 'clickhouse' THEN pg_catalog.regexp_replace(j.source_text, '//.*@', '//***@') ELSE j.source_text END END AS source_text,
        j.subject, j.event_type, j.aggregate_type, j.aggregate_id,
-       nullif(coalesce(j.takeover_from_time, j.from_time), '-infinity') AS from_time,
+       nullif(greatest(j.takeover_from_time, j.from_time), '-infinity') AS from_time,
        nullif(j.to_time, 'infinity') AS to_time, j.from_position,
        greatest(j.to_position, j.takeover_position) AS to_position,
        pg_catalog.regexp_replace(j.target_url, '//[^,]*@', '//***@', 'g') AS target_url,
@@ -4205,6 +4207,31 @@ INSERT INTO outbox.privileges VALUES ('reader', 'EXECUTE', 'event_source', NULL,
 
 -- ---- sql/install/bridge/outcomes.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge_restore(event outbox.bridge_event, saved jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    failure outbox.delivery := jsonb_populate_record(NULL::outbox.delivery, saved);
+    id uuid := saved->>'event_id';  -- It differs from the source's if that was used before.
+    reported_at timestamptz := failure.failed_at;
+BEGIN
+    PERFORM outbox.restart_workers(), outbox.tell_armed();
+    IF failure.position NOT BETWEEN 1 AND event.position OR outbox.settled_at(failure.position) IS NOT NULL
+        OR EXISTS (SELECT FROM outbox.log l WHERE l.position = failure.position) THEN
+        failure.position := event.position;
+        reported_at := '-infinity';  -- The next report tells the source the new position.
+    END IF;
+    UPDATE outbox.log l SET follows = NULL WHERE l.position > event.position AND l.follows = event.position;
+    UPDATE outbox.log l
+    SET position = failure.position, follows = NULL,
+        -- outbox.redrive() has overruled the bridge of an earlier sidecar.
+        refusal = CASE WHEN failure.state <> 'r' OR l.refusal ^@ 'malformed ' OR l.refusal = 'erased' THEN l.refusal END,
+        event_id = CASE WHEN outbox.position_of(id) IS NULL THEN id ELSE l.event_id END,
+        agg_key = outbox.aggregate_hash(l.aggregate_type, l.aggregate_id) | ((failure.position >> 16 & 255) << 56)
+    WHERE l.position = event.position;
+    INSERT INTO outbox.delivery SELECT failure.*;
+    UPDATE outbox.bridge_event b SET position = failure.position, failed_at = reported_at
+    WHERE b.receipt = event.receipt AND b.n = event.n;
+END $$;
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'bridge_is_saved', NULL, '1.3.0');
 
 -- ---- sql/install/bridge/bridge.sql
@@ -4312,8 +4339,10 @@ CREATE OR REPLACE FUNCTION outbox.bridge_report(with_health boolean, OUT report 
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     urgent CONSTANT integer := 1000;  -- A backfill may be waiting for so many outcomes.
+    -- The kit of 1.8.0 names no encoding, and would ignore the outcomes of requests.
+    encoding text := (SELECT b.progress->>'encoding' FROM outbox.bridge_source b);
     -- ONCE: these are read first, so that the rest of the report has their effects.
-    requests jsonb := outbox.bridge_request_outcomes();
+    requests jsonb := CASE WHEN encoding IS NOT NULL THEN outbox.bridge_request_outcomes() END;
     outcomes jsonb;
     reported bigint := 0;
     findings jsonb;
@@ -4338,8 +4367,10 @@ BEGIN
     END IF;
     -- VERSION: every kit stores the finding whole, so the source's health() knows this version after its own update.
     IF with_health THEN
-        findings := (SELECT regexp_replace(jsonb_agg(h)::text, '[^ -~]', '?', 'g')::jsonb
-                     FROM (SELECT * FROM outbox.health() LIMIT 20) h);
+        findings := (SELECT jsonb_agg(h) FROM (SELECT * FROM outbox.health() LIMIT 20) h);
+        IF encoding IS DISTINCT FROM 'UTF8' THEN
+            findings := regexp_replace(findings::text, '[^ -~]', '?', 'g');
+        END IF;
         report := report || jsonb_build_object('finding', findings->0 || jsonb_build_object(
             'version', outbox.library_version(), 'further', nullif(findings - 0, '[]')));
     END IF;
@@ -4364,7 +4395,7 @@ BEGIN
     SET progress = jsonb_strip_nulls(jsonb_build_object(
             'receipt', answer->'receipt', 'sweep', answer->'sweep', 'source_configured_at', answer->'configured_at',
             'source', answer->'source', 'more', answer @> '{"more": true}' OR answer ? 'erasures',
-            'sidecar', request->'sidecar', 'queues', answer#>'{queues, version}',
+            'sidecar', request->'sidecar', 'queues', answer#>'{queues, version}', 'encoding', answer->'encoding',
             -- Until it has caught up, the log may have outcomes that the source does not know.
             'rereads', nullif(answer @> '{"more": true}'
                               AND (NOT is_valid AND request->'position' <> '0' OR b.progress ? 'rereads'), false),
@@ -4828,9 +4859,12 @@ BEGIN
         IF job.takeover_position IS NULL THEN
             job.position_reached := greatest(job.position_reached, job.from_position - 1);
         END IF;
+        -- A log's times are later than the source's, so a part that was chosen by them goes on by its positions alone.
+        IF job.position_reached >= coalesce(job.takeover_position, 0) THEN
+            job.takeover_from_time := '-infinity';
+        END IF;
         job.has_start := true;
         job.takeover_position := nullif(greatest(job.takeover_position, job.to_position), 0);
-        job.takeover_from_time := coalesce(job.takeover_from_time, job.from_time);
         job.ranges := ARRAY(SELECT r.generation FROM outbox.ring r);
     END IF;
     job.updated_at := clock_timestamp();
@@ -4859,18 +4893,20 @@ CREATE FUNCTION outbox.plan_from_source(job outbox.replay_job) RETURNS outbox.re
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     asked CONSTANT outbox.replay_job := job;
-    horizon record := outbox.ask_horizon(job);
+    horizon jsonb;
 BEGIN
-    IF horizon.whole_from = 'infinity' THEN
-        RAISE no_data_found USING MESSAGE = 'the replay needs the events of the source', DETAIL = horizon.lack;
-    ELSIF horizon.whole_from > job.from_time THEN
+    job.takeover_from_time := job.from_time;
+    SELECT outbox.ask_source(r.conninfo, r.request::text) INTO horizon
+    FROM outbox.takeover_request(job, 'horizon', 0) r;
+    IF (horizon->>'up_to')::timestamptz >= job.from_time THEN
         RETURN NULL;
+    ELSIF horizon @> '{"has_pending": true}' THEN
+        RAISE object_in_use USING MESSAGE = 'the replay waits until the events of its range are published';
     END IF;
     PERFORM outbox.report_rewind(b.rewound_at, false) FROM outbox.bridge_source b WHERE b.rewound_at >= job.from_time;
     job.to_position := 0;
     job.takeover_position := pg_sequence_last_value('outbox.position');
-    job.takeover_from_time := job.from_time;
-    job.takeover_by_aggregate := horizon.by_aggregate;
+    job.takeover_by_aggregate := horizon @> '{"by_aggregate": true}';
     PERFORM outbox.report_overtaking(outbox.overtaking_position(job, false), false,
                                      'Replay whole aggregates: ' || outbox.unfiltered_replay(asked));
     RETURN job;
@@ -4887,19 +4923,25 @@ DECLARE
     detail text;
     hint text;
 BEGIN
-    IF step IS NULL THEN
+    IF step IS NULL OR job.state <> 'running' THEN
+        RETURN NEXT job;
         RETURN;
     ELSIF step <> 'plan' THEN
         -- outbox.health() knows the words "start a new replay".
         RAISE object_not_in_prerequisite_state USING MESSAGE =
             'only the sidecar that began it has its query, archive or URL; start a new replay on the active sidecar';
+    ELSIF outbox.lease_state() <> 'held' THEN
+        RETURN;
     END IF;
     BEGIN
         PERFORM outbox.check_replay(job, 0);
         job := coalesce(
             CASE WHEN job.to_time < job.requested_at AND NOT has_positions THEN outbox.plan_from_source(job) END,
             outbox.plan_replay(job, has_positions, only_warn => false));
-    EXCEPTION WHEN no_data_found OR object_not_in_prerequisite_state THEN
+    EXCEPTION WHEN object_in_use OR connection_exception THEN
+        UPDATE outbox.replay_job j SET last_error = SQLERRM, updated_at = clock_timestamp() WHERE j.batch_id = batch_id;
+        RETURN;
+    WHEN no_data_found OR object_not_in_prerequisite_state THEN
         GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL, hint = PG_EXCEPTION_HINT;
         RAISE USING ERRCODE = SQLSTATE, MESSAGE = outbox.whole_error(SQLERRM, detail, hint);
     END;
@@ -4912,7 +4954,8 @@ BEGIN
     UPDATE outbox.handed_replay h SET step = NULL WHERE h.batch_id = batch_id;
 END $$;
 COMMENT ON FUNCTION outbox.plan_handed_replay IS
-'for a replay''s worker: does for a request what outbox.replay() does for its caller, and returns the changed job';
+'for a replay''s worker: does for a request what outbox.replay() does for its caller. It returns the job, or no row if
+it must be called again later';
 CALL outbox.fix_settings('outbox.plan_handed_replay');
 
 -- ---- sql/install/bridge/requests.sql

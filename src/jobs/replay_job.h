@@ -43,7 +43,6 @@ typedef struct OutboxReplayJob
 	int64		ahead;			/* of the run before: they are repeated now */
 	int64		reached;
 	char	   *stored;			/* what the streams have acknowledged to earlier runs */
-	bool needs_plan; /* a sidecar has taken it from its source; see outbox_replay_plan() */
 } OutboxReplayJob;
 
 /* What a run writes into the row. */
@@ -84,7 +83,7 @@ extern bool outbox_replay_attach(OutboxDatabase **database);
 extern bool outbox_replay_claim(OutboxReplayJob *job, bool *more);
 extern void outbox_replay_lock(const pg_uuid_t *id);
 extern bool outbox_replay_begin_run(const pg_uuid_t *id, OutboxReplayJob *job);
-extern void outbox_replay_plan(OutboxReplayJob *job);
+extern OutboxReplayWord outbox_replay_plan(OutboxReplayJob *job);
 extern OutboxReplayWord outbox_replay_tell(const OutboxReplayJob *job, const OutboxReplayFigures *figures);
 extern void outbox_replay_finish(const OutboxReplayJob *job, const OutboxReplayFigures *figures, const char *state);
 extern int64 outbox_replay_count(const OutboxReplayJob *job);

@@ -301,24 +301,6 @@ run_to_end(OutboxJobWorker *worker, OutboxRun *run)
 	return true;
 }
 
-/*
- * A pause must be known before the first connection, which may create the stream. On a sidecar, each new target is held
- * for a moment, and a connection from that time would not create it. Returns false if another process is to continue.
- */
-static bool
-wait_for_turn(OutboxRun *run)
-{
-	tell(run);
-	while (run->paused && pg_atomic_read_u32(&replay.worker->database->is_sidecar) != 0)
-	{
-		if (outbox_job_worker_must_leave(replay.worker))
-			return false;
-		outbox_worker_pause(TELL_US / 4000, PG_WAIT_EXTENSION);
-		tell(run);
-	}
-	return true;
-}
-
 const OutboxEnvelope *
 outbox_replay_prepare(OutboxJobWorker *worker)
 {
@@ -357,8 +339,16 @@ outbox_replay_send(OutboxReplayOpen open, int64 count)
 	run->not_due_before = job->not_due;
 	/* The log itself raises an error for events that retention removes meanwhile. */
 	run->expected = outbox_replay_is_log(job) ? -1 : replay.total;
-	if (!wait_for_turn(run))
-		return NULL;
+	/* A pause must be known before the first connection, which may create the stream. */
+	tell(run);
+	/* On a sidecar, each new target is held for a moment. A connection from that time would not create it. */
+	while (run->paused && pg_atomic_read_u32(&replay.worker->database->is_sidecar) != 0)
+	{
+		if (outbox_job_worker_must_leave(replay.worker))
+			return NULL;
+		outbox_worker_pause(TELL_US / 4000, PG_WAIT_EXTENSION);
+		tell(run);
+	}
 	outbox_run_begin(run, job->rate, job->reached);
 	if (job->reached > 0 && job->stored != NULL)
 		(void) outbox_run_recall(run, job->stored);
@@ -383,6 +373,17 @@ finish(OutboxJobWorker *worker, const char *state, const char *error)
 	outbox_job_worker_finish(worker, &figures, state);
 }
 
+/* Returns false if the job was cancelled meanwhile, or if another process is to continue. */
+static bool
+wait_for_plan(OutboxJobWorker *worker)
+{
+	OutboxReplayWord word;
+
+	while ((word = outbox_replay_plan(&worker->job)) == OUTBOX_REPLAY_WAIT && !outbox_job_worker_must_leave(worker))
+		outbox_worker_pause(TELL_US / 1000, PG_WAIT_EXTENSION);
+	return word == OUTBOX_REPLAY_GO_ON;
+}
+
 /* One replay, if there is one. */
 static void
 replay_one(OutboxJobWorker *worker)
@@ -403,14 +404,9 @@ replay_one(OutboxJobWorker *worker)
 	}
 	ereport(LOG,
 			(errmsg("outbox replay %s begins after position %lld", worker->job.id, (long long) worker->job.reached)));
+	if (!wait_for_plan(worker))
+		return;
 	(void) outbox_replay_prepare(worker);
-	if (worker->job.needs_plan)
-	{
-		/* Without the lease, a sidecar would refuse the plan. */
-		if (!wait_for_turn(&replay.run))
-			return;
-		outbox_replay_plan(&worker->job);
-	}
 	state = outbox_replay_send(NULL, 0);
 	if (state != NULL)
 		finish(worker, state, NULL);

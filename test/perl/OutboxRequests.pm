@@ -53,10 +53,11 @@ sub outcome_of
 
 sub outcome { return outcome_of(ask($_[0])) }
 
-# Waits until outbox.health() has this reason, and returns its remedy.
+# Waits until outbox.health() has this reason, if need be with a detail that matches, and returns its remedy.
 sub finding
 {
-	my $row = "FROM outbox.health() WHERE reason = '$_[0]'";
+	my ($reason, $detail) = @_;
+	my $row = sprintf(q{FROM outbox.health() WHERE reason = '%s' AND detail ~ '%s'}, $reason, $detail // '');
 	my $remedy;
 
 	wait_until(60, sub { $remedy = on_call("SELECT remedy $row") }, sub { diag(on_call('SELECT outbox.health()')) });

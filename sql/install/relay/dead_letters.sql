@@ -103,6 +103,8 @@ BEGIN
           AND (error_code IS NULL OR d.error_code = error_code)
           AND (failed_after IS NULL OR d.failed_at >= failed_after)
           AND (failed_before IS NULL OR d.failed_at < failed_before)
+          -- A discarded one that blocks its aggregate keeps its state until its relay has taken that up.
+          AND d.position NOT IN (SELECT q.position FROM outbox.request q WHERE q.kind = 'x')
         ORDER BY d.position LIMIT max_events;
 END $$;
 COMMENT ON FUNCTION outbox.chosen_dead_letters IS 'the positions of the dead letters that match all arguments given';

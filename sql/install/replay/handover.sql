@@ -52,9 +52,12 @@ BEGIN
         IF job.takeover_position IS NULL THEN
             job.position_reached := greatest(job.position_reached, job.from_position - 1);
         END IF;
+        -- A log's times are later than the source's, so a part that was chosen by them goes on by its positions alone.
+        IF job.position_reached >= coalesce(job.takeover_position, 0) THEN
+            job.takeover_from_time := '-infinity';
+        END IF;
         job.has_start := true;
         job.takeover_position := nullif(greatest(job.takeover_position, job.to_position), 0);
-        job.takeover_from_time := coalesce(job.takeover_from_time, job.from_time);
         job.ranges := ARRAY(SELECT r.generation FROM outbox.ring r);
     END IF;
     job.updated_at := clock_timestamp();
@@ -89,18 +92,20 @@ CREATE FUNCTION outbox.plan_from_source(job outbox.replay_job) RETURNS outbox.re
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     asked CONSTANT outbox.replay_job := job;
-    horizon record := outbox.ask_horizon(job);
+    horizon jsonb;
 BEGIN
-    IF horizon.whole_from = 'infinity' THEN
-        RAISE no_data_found USING MESSAGE = 'the replay needs the events of the source', DETAIL = horizon.lack;
-    ELSIF horizon.whole_from > job.from_time THEN
+    job.takeover_from_time := job.from_time;
+    SELECT outbox.ask_source(r.conninfo, r.request::text) INTO horizon
+    FROM outbox.takeover_request(job, 'horizon', 0) r;
+    IF (horizon->>'up_to')::timestamptz >= job.from_time THEN
         RETURN NULL;
+    ELSIF horizon @> '{"has_pending": true}' THEN
+        RAISE object_in_use USING MESSAGE = 'the replay waits until the events of its range are published';
     END IF;
     PERFORM outbox.report_rewind(b.rewound_at, false) FROM outbox.bridge_source b WHERE b.rewound_at >= job.from_time;
     job.to_position := 0;
     job.takeover_position := pg_sequence_last_value('outbox.position');
-    job.takeover_from_time := job.from_time;
-    job.takeover_by_aggregate := horizon.by_aggregate;
+    job.takeover_by_aggregate := horizon @> '{"by_aggregate": true}';
     PERFORM outbox.report_overtaking(outbox.overtaking_position(job, false), false,
                                      'Replay whole aggregates: ' || outbox.unfiltered_replay(asked));
     RETURN job;
@@ -120,19 +125,25 @@ DECLARE
     detail text;
     hint text;
 BEGIN
-    IF step IS NULL THEN
+    IF step IS NULL OR job.state <> 'running' THEN
+        RETURN NEXT job;
         RETURN;
     ELSIF step <> 'plan' THEN
         -- outbox.health() knows the words "start a new replay".
         RAISE object_not_in_prerequisite_state USING MESSAGE =
             'only the sidecar that began it has its query, archive or URL; start a new replay on the active sidecar';
+    ELSIF outbox.lease_state() <> 'held' THEN
+        RETURN;
     END IF;
     BEGIN
         PERFORM outbox.check_replay(job, 0);
         job := coalesce(
             CASE WHEN job.to_time < job.requested_at AND NOT has_positions THEN outbox.plan_from_source(job) END,
             outbox.plan_replay(job, has_positions, only_warn => false));
-    EXCEPTION WHEN no_data_found OR object_not_in_prerequisite_state THEN
+    EXCEPTION WHEN object_in_use OR connection_exception THEN
+        UPDATE outbox.replay_job j SET last_error = SQLERRM, updated_at = clock_timestamp() WHERE j.batch_id = batch_id;
+        RETURN;
+    WHEN no_data_found OR object_not_in_prerequisite_state THEN
         GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL, hint = PG_EXCEPTION_HINT;
         RAISE USING ERRCODE = SQLSTATE, MESSAGE = outbox.whole_error(SQLERRM, detail, hint);
     END;
@@ -145,5 +156,6 @@ BEGIN
     UPDATE outbox.handed_replay h SET step = NULL WHERE h.batch_id = batch_id;
 END $$;
 COMMENT ON FUNCTION outbox.plan_handed_replay IS
-'for a replay''s worker: does for a request what outbox.replay() does for its caller, and returns the changed job';
+'for a replay''s worker: does for a request what outbox.replay() does for its caller. It returns the job, or no row if
+it must be called again later';
 CALL outbox.fix_settings('outbox.plan_handed_replay');

@@ -111,7 +111,7 @@ SELECT j.batch_id, j.state, j.requested_by, j.requested_at, j.source,
        CASE WHEN (SELECT r.rolsuper FROM pg_catalog.pg_roles r WHERE r.rolname = current_user)
             THEN CASE j.source WHEN 'clickhouse' THEN pg_catalog.regexp_replace(j.source_text, '//.*@', '//***@') ELSE j.source_text END END AS source_text,
        j.subject, j.event_type, j.aggregate_type, j.aggregate_id,
-       nullif(coalesce(j.takeover_from_time, j.from_time), '-infinity') AS from_time,
+       nullif(greatest(j.takeover_from_time, j.from_time), '-infinity') AS from_time,
        nullif(j.to_time, 'infinity') AS to_time, j.from_position,
        greatest(j.to_position, j.takeover_position) AS to_position,
        pg_catalog.regexp_replace(j.target_url, '//[^,]*@', '//***@', 'g') AS target_url,

@@ -53,7 +53,7 @@ sub is_whole
 {
 	my ($id, $stream, $originals, $name) = @_;
 
-	outcome_of($id);
+	diag(outcome_of($id)) if outcome_of($id) !~ /^done/;
 	is_deeply(
 		[   job($id, 'state, done, total, last_error'),
 			replay_problems($nats, $stream, $id, $originals, prefix => "\L$stream.")
@@ -108,18 +108,20 @@ my $middle_position = attribute($originals[199], 'sequence');
 
 replace_by($first, 'fast');
 outcome('pause()');
-my $unplanned = ask(q{replay(event_type => 'early', target_stream => 'UNPLANNED', target_prefix => 'unplanned')});
+my $paused = ask(q{replay(event_type => 'early', target_stream => 'PAUSED', target_prefix => 'paused')});
 my $part = start_replay($first, 'postgres',
 	"from_position => $middle_position, to_position => 300, target_stream => 'PART', target_prefix => 'part'");
 my $query = start_replay($first, 'postgres',
 	q{query => 'SELECT * FROM outbox.log /* secret */', target_stream => 'QUERY', target_prefix => 'query'});
 
 wait_on_call(q{SELECT count(*) = 3 FROM outbox.requests WHERE state = 'running'});
+wait_on_call("SELECT total IS NOT NULL FROM outbox.replays WHERE batch_id = '$paused'");
+source_sql($source, 'app', q{SELECT outbox.enqueue('order', '1', 'early', '{}')});
 is(source_sql($source, 'owner', q{SELECT count(*) FROM outbox.source_request WHERE position('secret' IN outcome) > 0}),
 	0, 'the source does not learn a query');
 replace_by($second, 'immediate');
 outcome('resume()');
-is_whole($unplanned, 'UNPLANNED', [ @originals[ 0 .. 29 ] ], 'a successor plans a request that has not begun');
+is_whole($paused, 'PAUSED', [ @originals[ 0 .. 29 ] ], 'a successor sends what was requested in a pause, and no more');
 is_whole($part, 'PART', [ @originals[ 199 .. 299 ] ], 'and keeps to the positions of a replay that has them');
 
 # -------------------------------------------- the times are those of the source
@@ -131,22 +133,45 @@ my @times = map {
 		"SELECT count(outbox.enqueue('order', (i % 7)::text, '$_', to_jsonb(i))) FROM generate_series(1, 60) i");
 	on_call('SELECT now()')
 } qw(before_the_range in_the_range after_the_range);
-replace_by($second);
-wait_finished($source);
-my @in_range = grep { attribute($_, 'type') eq 'in_the_range' } $nats->dump('OUTBOX');
 my $range = "from_time => '$times[0]', to_time => '$times[1]'";
 
-is_whole(ask("replay($range, subject => 'outbox.order.>', target_stream => 'RANGE', target_prefix => 'range')"),
-	'RANGE', \@in_range, 'a range has the events that were enqueued in it, although the sidecar has read them later');
+$nats->freeze;
+my $early = ask("replay($range, subject => 'outbox.order.>', target_stream => 'RANGE', target_prefix => 'range')");
+replace_by($second);
+ok(wait_on_call("SELECT last_error ~ 'waits until' FROM outbox.replays WHERE batch_id = '$early'"),
+	'a replay of a past range waits for its unpublished events');
+$nats->thaw;
+wait_finished($source);
+my @in_range = grep { attribute($_, 'type') eq 'in_the_range' } $nats->dump('OUTBOX');
+
+is_whole($early, 'RANGE', \@in_range, 'and has those that were enqueued in it, although they were read later');
+
+my $open = ask("replay(from_time => '$times[1]', target_stream => 'OPEN', target_prefix => 'open', rate => 40)");
 my $handed = ask("replay($range, target_stream => 'HANDED', target_prefix => 'handed', rate => 20)");
-wait_progress($handed);
+wait_progress($_) foreach ($handed, $open);
 replace_by($third, 'fast');
 is_whole($handed, 'HANDED', \@in_range, 'also after a deploy');
+is_whole($open, 'OPEN', [ grep { attribute($_, 'type') =~ /_the_range/ } $nats->dump('OUTBOX') ],
+	'a replay that has begun by the times of a log gets no hole in a deploy');
+
+my $before = on_call('SELECT now()');
+
+outcome('pause()');
+put($source, 1, 'unsent');
+my $unplanned =
+  ask("replay(from_time => '$before', to_time => now(), target_stream => 'UNPLANNED', target_prefix => 'unplanned')");
+wait_on_call("SELECT last_error ~ 'waits until' FROM outbox.replays WHERE batch_id = '$unplanned'");
+is(outcome("replay_cancel('$unplanned')") . outcome("replay_resume('$unplanned')"), 'done|true|done|true|',
+	'a replay that waits can be cancelled and resumed');
+replace_by($fourth, 'immediate');
+outcome('resume()');
+wait_finished($source);
+is_whole($unplanned, 'UNPLANNED', [ $nats->dump('OUTBOX', 'outbox.order.1.unsent') ], 'and a successor plans it');
 
 # ------------------------------------------------------- replays that cannot go on
 
 like(outcome_of($query), qr/^stopped\|\|.*only the sidecar that began it/, 'it cannot go on with a query');
-my $remedy = finding('replay_stopped');
+my $remedy = finding('replay_stopped', $query);
 like($remedy, qr/^Start a new replay/, 'health says so');
 on_call(join(' ', remedy_statements($remedy)));
 is(outcome_of(ask('resume()')) && job($query, 'state'), 'cancelled', 'and its remedy gives the replay up');
@@ -157,16 +182,25 @@ like(outcome_of($refused), qr/^stopped\|\|other sidecars may have published .* G
 is($nats->info('REFUSED'), undef, 'and sends nothing');
 outcome("replay_cancel('$refused')");
 
+my $resent = ask(q{replay(target_stream => 'RESENT', target_prefix => 'resent', rate => 10)});
+wait_progress($resent);
+$active->stop;
+undef $active;
+source_sql($source, 'owner', 'SELECT outbox.source_resend()');
+replace_by(new_cluster('fifth', nats => $nats));
+like(outcome_of($resent), qr/^stopped\|\|.*source_resend/, 'a replay stops if its events have got new positions');
+outcome("replay_cancel('$resent')");
+wait_finished($source);
+
 my $trimmed = ask(q{replay(target_stream => 'TRIMMED', target_prefix => 'trimmed', rate => 10)});
 wait_progress($trimmed);
-$third->stop;
+$active->stop;
 source_sql($source, 'owner', q{
 	SELECT outbox.source_trim(r, '0', NULL) FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1});
 undef $active;
 replace_by($fourth);
 like(outcome_of($trimmed), qr/^stopped\|\|the source has removed events before they were sent/,
 	'a replay stops if the source has lost its events meanwhile');
-ok(wait_on_call("SELECT count(*) = 1 FROM outbox.health() WHERE reason = 'replay_stopped' AND detail ~ '$trimmed'"),
-	'and health says so');
+like(finding('replay_stopped', $trimmed), qr/^Start a new replay/, 'and health says so');
 
 done_testing();

@@ -78,6 +78,7 @@ my %refusals = (
 	q{replay(target_url => 'nats://nats.example.com')} => '0A000',
 	q{replay(subject => 'outbox.>')} => '0A000',
 	'replay_cancel(gen_random_uuid())' => '42704',
+	'replay_resume(NULL)' => '42704',
 	q{pause(reason => repeat('x', 20000))} => '54000');
 like(error_of("SELECT outbox.$_", 'on_call'), qr/ERROR:  $refusals{$_}/, "$_ is refused at once")
   foreach sort keys %refusals;
@@ -131,18 +132,25 @@ is(published('redriven'), 'large later', 'it arrives once, and in order');
 
 put_large('discarded');
 put($source, 'discarded', 'later');
-wait_on_call(q{SELECT count(*) = 1 FROM outbox.health() WHERE detail ~ 'aggregate order discarded waits'});
+finding('aggregates_blocked', 'order discarded waits');
 is(outcome_of(follow(finding('dead_letters'), qr/discard/)), 'done|1|', 'the other remedy discards one');
 wait_finished($source);
 is(published('discarded'), 'later', 'and its aggregate goes on');
+
+put_large("several_$_") foreach 1 .. 3;
+wait_on_call('SELECT count(*) = 3 FROM outbox.dead_letters');
+my $one = q{SELECT outbox.discard('unwanted', event_type => 'large', max_events => 1)};
+is(join(' ', map { outcome_of($_) } split(/\n/, on_call("BEGIN; $one; $one; SELECT outbox.redrive(); COMMIT"))),
+	'done|1| done|1| done|1|', 'each request of a transaction sees what the earlier ones have done');
+wait_finished($source);
+is(join(',', map { published("several_$_") } 1 .. 3), ',,large', 'so two are discarded, and one is redriven');
 
 $sidecar->safe_psql('postgres', q{ALTER SYSTEM SET outbox.poison_policy = park; SELECT pg_reload_conf()});
 wait_for_query($sidecar, 'postgres', q{SELECT current_setting('outbox.poison_policy') = 'park'});
 put_large('parked');
 put($source, 'parked', 'later');
 wait_on_call(q{SELECT count(*) = 2 FROM outbox.dead_letters WHERE state = 'parked'});
-wait_on_call(q{SELECT count(*) = 1 FROM outbox.health() WHERE detail ~ 'aggregate order parked waits'});
-follow(finding('aggregates_blocked'), qr/discard|agg_hash/);
+follow(finding('aggregates_blocked', 'order parked waits'), qr/discard|agg_hash/);
 wait_finished($source);
 is(published('parked'), 'later', 'the two calls that free a parked aggregate need no pause between them');
 
@@ -188,10 +196,10 @@ is_deeply([ replay_problems($nats, 'ALL', $id, [ $nats->dump('OUTBOX') ], prefix
 # The stream SOME has these subjects.
 $id = ask(q{replay(target_stream => 'CLASH', target_prefix => 'some')});
 ask(q{pause('unrelated')});
-$remedy = finding('replay_stopped');
+$remedy = finding('replay_stopped', $id);
 isnt(on_call("SELECT last_error FROM outbox.requests WHERE request_id = '$id'"), '',
 	'a replay in trouble has its error');
-like(finding('paused'), qr/unrelated/, 'health names it beside another finding');
+like(finding('paused', 'unrelated'), qr/resume/, 'health names it beside another finding');
 follow($remedy, qr/replay_cancel/);
 follow(finding('paused'), qr/resume/);
 ok(wait_ok(), 'the remedies end both');
@@ -208,6 +216,26 @@ is_deeply([ sort map { $_->{headers}{'x-original-event-id'} // () } $nats->dump(
 	[ sort @originals, $newer ], 'all events');
 is(outcome_of(follow($remedy, qr/forget_loss/)), 'done|true|', 'and ends the alarm');
 ok(wait_ok(), 'health is ok again');
+
+$sidecar->safe_psql('postgres', q{SELECT outbox.route('invoice', 'BILLING', 'billing.{event_type}')});
+source_sql($source, 'app', q{SELECT outbox.enqueue('invoice', '1', 'sent', '{}')});
+wait_finished($source);
+foreach my $case ([ OUTBOX => 'order', 'BILLING' ], [ BILLING => 'invoice', 'OUTBOX' ])
+{
+	my ($lost, $type, $other) = @$case;
+	my $in_other = $nats->info($other)->{messages};
+
+	$nats->api("STREAM.DELETE.$lost", '');
+	source_sql($source, 'app', "SELECT outbox.enqueue('$type', 'lost', 'after_the_loss', '{}')");
+	$remedy = finding('stream_lost_events');
+	outcome_of(follow($remedy, qr/replay\(/));
+	is(scalar(grep { $_->{headers}{'x-replay'} } $nats->dump($lost)),
+		on_call("SELECT count(*) FROM outbox.events WHERE aggregate_type = '$type' AND publish_state = 'published'"),
+		"with routes, the remedy refills $lost");
+	is($nats->info($other)->{messages}, $in_other, 'and sends nothing to the other stream');
+	follow($remedy, qr/forget_loss/);
+	wait_ok();
+}
 
 # ------------------------------------------------------------ all other remedies
 

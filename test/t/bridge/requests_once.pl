@@ -85,6 +85,24 @@ put($source, 'live', 'small');
 ok(wait_finished($source, 6), 'the pause does not come back with the sidecar that had it first');
 is(on_call('SELECT count(*) FROM outbox.pauses'), 0, 'and is not saved');
 
+# ------------------------------------------------- a redrive that has not been sent
+
+outcome(q{pause(U&'caf\00e9')});
+source_sql($source, 'app', q{SELECT outbox.enqueue_text('slow', 'slow', 'slow', repeat('x', 200000))});
+wait_on_call(q{SELECT count(*) = 1 FROM outbox.dead_letters WHERE aggregate_type = 'slow'});
+outcome(q{pause('slow')});
+is(outcome(q{redrive(aggregate_type => 'slow')}), 'done|1|', 'an event that the sidecar has refused is redriven');
+$first->stop;
+$second->start;
+wait_on_call(q{SELECT count(*) = 2 FROM outbox.health() WHERE reason = 'paused'});
+on_call(on_call(q{SELECT remedy FROM outbox.health() WHERE reason = 'paused'}));
+wait_finished($source, 6);
+like(published(), qr/slow$/, 'its successor publishes it');
+is(on_call('SELECT count(*) FROM outbox.pauses'), 0, 'the remedy ends a pause whose name is not ASCII');
+$second->stop;
+$first->start;
+wait_active($first);
+
 # ------------------------------------------------------ a failover of the source
 
 $first->stop;
