@@ -3962,9 +3962,43 @@ COMMENT ON COLUMN outbox.failing_messages.retry IS 'always false';
 COMMENT ON COLUMN outbox.failing_messages.next_attempt_at IS
 'when outbox.receive() can return the message again; null while an attempt is running';
 CALL outbox.copy_comments('outbox.failing_messages', 'outbox.own_failing_messages');
+CREATE FUNCTION outbox.discard_message_for(caller oid, queue text, event_id uuid) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_variable
+DECLARE
+    is_operator boolean := has_function_privilege(caller, 'outbox.managed_subscriptions(oid, text, text)', 'EXECUTE');
+    q outbox.queue;
+    chosen record;
+BEGIN
+    SELECT * INTO q FROM outbox.queue t
+    WHERE t.name = queue COLLATE "C" AND (is_operator OR outbox.owns_subscription(caller, t.role));
+    IF NOT FOUND THEN
+        q := outbox.own_queue(caller, queue);
+    END IF;
+    IF event_id IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'event_id must not be null';
+    ELSIF NOT pg_try_advisory_xact_lock_shared(outbox.queue_lock_key(q.id)) THEN
+        RETURN false;
+    END IF;
+    SELECT m.order_key, m.id INTO chosen FROM outbox.queued_message m
+    WHERE m.queue = q.id AND m.event_id = event_id AND NOT m.parked AND m.failed_at IS NOT NULL
+    FOR UPDATE SKIP LOCKED;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    RETURN outbox.remove_queued(q.id, chosen.order_key, ARRAY[chosen.id]) > 0;
+END $$;
+COMMENT ON FUNCTION outbox.discard_message_for IS
+'what outbox.discard_message() does, for a caller whose rights it checks';
+CREATE FUNCTION outbox.discard_message(queue text, event_id uuid) RETURNS boolean
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.discard_message IS
+'removes a message of a queue that has failed or is snoozed, and returns whether it did. The later messages of its
+aggregate go on. It never waits for a handler';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('consumer', 'SELECT', 'own_failing_messages', '1.7.0'), ('reader', 'SELECT', 'failing_messages', '1.7.0'),
-       ('consumer', 'EXECUTE', 'park_message', '1.7.0'), ('operator', 'EXECUTE', 'park_message', '1.7.0');
+       ('consumer', 'EXECUTE', 'park_message', '1.7.0'), ('operator', 'EXECUTE', 'park_message', '1.7.0'),
+       ('consumer', 'EXECUTE', 'discard_message', '2.0.0'), ('operator', 'EXECUTE', 'discard_message', '2.0.0');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'failing_messages',
     '{id, stream, durable, stream_sequence, event_id, event_type, aggregate_type, aggregate_id, subject, published_at,
       attempts, error_code, last_error, parked_at, retry, next_attempt_at}', '1.7.0');

@@ -1,5 +1,5 @@
 -- ------------------------------------------ the failing messages of queues
--- The kit borrows the views and park_message_for().
+-- The kit borrows the views, park_message_for() and discard_message_for().
 
 -- It begins with the columns of outbox.parked_messages, so that one query can read both.
 CREATE VIEW outbox.failing_messages AS
@@ -82,9 +82,47 @@ COMMENT ON FUNCTION outbox.park_message IS
 'parks a message of a queue that has failed or is snoozed, with the later messages of its aggregate, and returns whether
 it did. It never waits for a handler';
 
+-- Parking the message for discard_parked() would leave its aggregate parked, with all its future messages.
+-- Like park_message_for(), it waits neither for the queue's lock nor for the message's.
+CREATE FUNCTION outbox.discard_message_for(caller oid, queue text, event_id uuid) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_variable
+DECLARE
+    is_operator boolean := has_function_privilege(caller, 'outbox.managed_subscriptions(oid, text, text)', 'EXECUTE');
+    q outbox.queue;
+    chosen record;
+BEGIN
+    SELECT * INTO q FROM outbox.queue t
+    WHERE t.name = queue COLLATE "C" AND (is_operator OR outbox.owns_subscription(caller, t.role));
+    IF NOT FOUND THEN
+        q := outbox.own_queue(caller, queue);
+    END IF;
+    IF event_id IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'event_id must not be null';
+    ELSIF NOT pg_try_advisory_xact_lock_shared(outbox.queue_lock_key(q.id)) THEN
+        RETURN false;
+    END IF;
+    SELECT m.order_key, m.id INTO chosen FROM outbox.queued_message m
+    WHERE m.queue = q.id AND m.event_id = event_id AND NOT m.parked AND m.failed_at IS NOT NULL
+    FOR UPDATE SKIP LOCKED;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    RETURN outbox.remove_queued(q.id, chosen.order_key, ARRAY[chosen.id]) > 0;
+END $$;
+COMMENT ON FUNCTION outbox.discard_message_for IS
+'what outbox.discard_message() does, for a caller whose rights it checks';
+
+CREATE FUNCTION outbox.discard_message(queue text, event_id uuid) RETURNS boolean
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.discard_message IS
+'removes a message of a queue that has failed or is snoozed, and returns whether it did. The later messages of its
+aggregate go on. It never waits for a handler';
+
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('consumer', 'SELECT', 'own_failing_messages', '1.7.0'), ('reader', 'SELECT', 'failing_messages', '1.7.0'),
-       ('consumer', 'EXECUTE', 'park_message', '1.7.0'), ('operator', 'EXECUTE', 'park_message', '1.7.0');
+       ('consumer', 'EXECUTE', 'park_message', '1.7.0'), ('operator', 'EXECUTE', 'park_message', '1.7.0'),
+       ('consumer', 'EXECUTE', 'discard_message', '2.0.0'), ('operator', 'EXECUTE', 'discard_message', '2.0.0');
 -- All but headers, payload and data.
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'failing_messages',
     '{id, stream, durable, stream_sequence, event_id, event_type, aggregate_type, aggregate_id, subject, published_at,

@@ -72,13 +72,13 @@ effect_of_retry(const TopAction *action)
 static const char *
 effect_of_discard(const TopAction *action)
 {
-	bool		is_alone = top_fact_is(action, "state", "parked") && top_fact_is(action, "behind", "0");
+	bool		holds_none = !top_fact_is(action, "state", "parked") || top_fact_is(action, "behind", "0");
 
-	if (is_alone || top_fact_is(action, "poison_policy", "skip"))
+	if (holds_none || top_fact_is(action, "poison_policy", "skip"))
 		return "It is removed for good, and never handled. Its aggregate goes on without it.";
 	if (top_fact_is(action, "behind", ""))
 		return "It is removed for good, and never handled. Any messages behind it stay parked until you retry them.";
-	return "It is removed for good, and never handled. If its aggregate has later messages, they stay parked, "
+	return "It is removed for good, and never handled. The later messages of its aggregate stay parked, "
 		   "and you are asked next whether to retry them.";
 }
 

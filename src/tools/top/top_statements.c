@@ -42,10 +42,10 @@ static const char look_behind[] =
 /* After a retry, a subscription's message stays parked until its worker has handled it. */
 #define UNLESS_RETRIED(call) " SELECT " call " FROM parked WHERE " THIS_MESSAGE " AND NOT retry LIMIT 1"
 
-/* The functions act only on parked messages, so a failing one is parked first. */
-#define AFTER_PARKING(call) \
-	" SELECT CASE WHEN outbox.park_message(durable, event_id) THEN " call " END" \
-	" FROM failing WHERE " THIS_MESSAGE " LIMIT 1"
+#define IF_FAILING(call) " SELECT " call " FROM failing WHERE " THIS_MESSAGE " LIMIT 1"
+
+/* retry_parked() acts only on parked messages, so a failing one is parked first. */
+#define AFTER_PARKING(call) IF_FAILING("CASE WHEN outbox.park_message(durable, event_id) THEN " call " END")
 
 #define RETRY "outbox.retry_parked(stream, durable, id)"
 #define DISCARD "outbox.discard_parked(stream, durable, id)"
@@ -152,7 +152,7 @@ top_act_query(const TopAction *action)
 			return AFTER_PARKING("1");
 		case VERB_DISCARD:
 			if (!is_parked)
-				return AFTER_PARKING(DISCARD);
+				return IF_FAILING("outbox.discard_message(durable, event_id)::integer");
 			return top_fact_is(action, "retry", "t") ? IF_PARKED(DISCARD) : UNLESS_RETRIED(DISCARD);
 		case VERB_REDRIVE:
 			return redrive;

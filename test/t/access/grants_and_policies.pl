@@ -187,6 +187,7 @@ my @calls = (
 	q{SELECT count(*) FROM outbox.receive('queue', 2)}, q{SELECT outbox.take('queue', md5('1')::uuid)},
 	q{SELECT outbox.give_back('queue', md5('2')::uuid, 1, 'e')},
 	q{SELECT outbox.park_message('queue', md5('2')::uuid)}, q{SELECT count(*) FROM outbox.own_failing_messages},
+	q{SELECT outbox.discard_message('queue', md5('2')::uuid)},
 	q{SELECT outbox.retry_parked('OUTBOX', 'queue')}, q{SELECT outbox.listen('queue', 0)},
 	q{SELECT count(*) FROM outbox.receive_many('queue')},
 	q{SELECT outbox.snooze_message('queue', md5('1')::uuid, 1, '0')},

@@ -338,7 +338,8 @@ ask(q{CREATE DATABASE bytes TEMPLATE template0 ENCODING 'SQL_ASCII' LOCALE 'C'})
 $node->safe_psql('bytes', q{CREATE EXTENSION outbox; SET outbox.queue_testing = on;
 	SELECT outbox.subscribe_queue('OUTBOX', 'raw', subject => 'outbox.none.>');
 	SELECT outbox.put_message('raw', 'sale', E'a\xff\x9bz', 'made', '{}') FROM generate_series(1, 2);
-	SELECT outbox.give_back('raw', event_id, attempt, E'b\xc3(\xc3\xa9', '1 hour') FROM outbox.receive('raw')});
+	SELECT outbox.give_back('raw', event_id, attempt, E'b\xc3(\xc3\xa9', '1 hour') FROM outbox.receive('raw');
+	SELECT outbox.park_message('raw', event_id) FROM outbox.failing_messages});
 $terminal = OutboxTerminal->start([ $top, @there, qw(-v failing bytes) ]);
 screen_is(qr/^aggregate +sale a\?z\nerror +b\?\(é$/m, 'invalid UTF-8 is shown as question marks');
 $terminal->type('D');

@@ -84,11 +84,19 @@ foreach my $role (qw(app operator))
 	is(drain(), 'a/1 a/2 a/3', 'that aggregate, in order');
 
 	choose($b1, 'failing');
-	press('D', words('Discard this message?', $b1, 'never handled'), 'D asks about a failing message');
-	press('y', words("Discarded event $b1.", 'Retry the 1 message behind it?', uuid('b/2')), 'and then about the rest');
-	press('n', qr/^SUBSCRIPTION/m, 'which can be declined');
-	is(states(), 'b/2! c/1~', 'so that it stays parked');
+	press('D', words('Discard this message?', $b1, 'never handled', 'goes on'), 'D asks about a failing message');
+	press('y', words("Discarded event $b1.", 'SUBSCRIPTION'), 'y discards it');
+	is(states(), 'b/2 c/1~', 'and parks nothing');
+
+	give_back(receive(), 1, q{'no'}, q{'1 hour'});
+	put('b/3');
+	park('b/2');
 	choose(uuid('b/2'), 'parked');
+	press('D', words('Discard this message?', 'stay parked'), 'D asks about a parked message');
+	press('y', words('Discarded event', 'Retry the 1 message behind it?', uuid('b/3')), 'and then about the rest');
+	press('n', qr/^SUBSCRIPTION/m, 'which can be declined');
+	is(states(), 'c/1~ b/3!', 'so that it stays parked');
+	choose(uuid('b/3'), 'parked');
 	pass('and listed');
 
 	choose($c1, 'failing');
@@ -195,10 +203,10 @@ press('R', words('Retry this message', $b1), 'R on a locked, parked message');
 press('y', words('Nothing was changed:', 'lock timeout', 'Try again.'), 'gives up soon');
 $holder->query_safe('ROLLBACK; BEGIN; LOCK outbox.discarded_message');
 choose($a1, 'failing');
-press('D', words('Discard this message', $a1), 'D parks first');
-press('y', words('Nothing was changed:', 'lock timeout'), 'and if the discard then fails');
+press('D', words('Discard this message', $a1), 'D on a message that is free');
+press('y', words('Nothing was changed:', 'lock timeout'), 'if the discard fails');
 $holder->query_safe('ROLLBACK');
-is(states(), 'a/1~ b/1!', 'the message is not left parked');
+is(states(), 'a/1~ b/1!', 'the message stays as it was');
 
 note 'the cursor';
 choose($b1, 'parked');

@@ -218,6 +218,8 @@ sub operator_plan
 	my $failing = q{(SELECT aggregate_id || '/' || event_type AS name FROM outbox.own_failing_messages LIMIT 1) f};
 	my $call = draw(
 		[ 3, "SELECT park('$queue', name) FROM $failing" ],
+		# Like an erasure, this needs no parked aggregate, and must leave none.
+		[ 2, "SELECT removed('erased', name, outbox.discard_message('$queue', id_of(name))::integer) FROM $failing" ],
 		[ 2, "SELECT outbox.retry_parked($subscription)" ],
 		[ 2, "SELECT outbox.retry_parked($subscription, id) FROM $parked" ],
 		[ 1, "SELECT removed('discarded', NULL, outbox.discard_parked($subscription))" ],

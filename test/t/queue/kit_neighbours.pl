@@ -99,7 +99,7 @@ my $columns = q{SELECT relname, attname, atttypid::regtype FROM pg_class c JOIN 
 my $calls = q{SELECT proname, pg_get_function_arguments(oid), pg_get_function_result(oid) FROM pg_proc
 	WHERE proname = ANY ('{subscribe_queue, receive, take, give_back, put_message, erase_received, unsubscribe,
 		pause_subscription, resume_subscription, rewind_subscription, forget_missed, take_over_consumer, retry_parked,
-		discard_parked, handled_by, snooze_message}') ORDER BY 1};
+		discard_parked, handled_by, snooze_message, discard_message}') ORDER BY 1};
 is(sql("$columns; $calls"), sidecar("$columns; $calls"), 'both editions have the same calls and views');
 
 sql_in('postgres', q{CREATE DATABASE latin OWNER owner TEMPLATE template0 ENCODING LATIN1 LOCALE 'C'});

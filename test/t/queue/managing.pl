@@ -227,6 +227,40 @@ is(app(q{SELECT last_error FROM outbox.own_parked_messages WHERE aggregate_id = 
 app("SELECT outbox.retry_parked($queue)");
 like(drain(), qr{^(?=.*a/1.*a/2)(?=.*b/1)(?=.*c/1)(\S+ ?){4}$}, 'a retry handles each of them in order');
 
+sub discard_message { my ($name) = @_; return "SELECT outbox.discard_message('billing', id_of('$name'));" }
+
+new_queue();
+put(qw(a/1 a/2 a/3 b/1 b/2 c/1 c/2 d/1 e/1));
+receive();
+give_back($_, 1, q{'secret'}, q{'1 hour'}) foreach qw(a/1 c/1);
+give_back('d/1', 1, q{'secret'}, q{'0'});
+snooze('b/1', 1, '1 hour');
+app(park_message('c/1'));
+is(app(join('', map { discard_message($_) } qw(a/2 c/1 c/2 e/1))), "f\nf\nf\nf",
+	'discard_message() leaves a message that waits, is parked or has its first attempt');
+is(states(map { "set_config('role', '$_', true); " . discard_message('a/1') } qw(other watcher)), '42501 42501',
+	'other roles may not call it');
+is(states(map { "outbox.discard_message($_)" } q{'none', id_of('')}, q{NULL, id_of('')}, q{'billing', NULL}),
+	'42704 22004 22004', 'it refuses wrong arguments');
+like(error_of('BEGIN ISOLATION LEVEL REPEATABLE READ;' . discard_message('a/1')), qr/isolation level/,
+	'it needs a fresh snapshot');
+app(take('e/1'));
+receive();
+$first->query_safe('BEGIN;' . take('d/1'));
+is(app("SET lock_timeout = '10s';" . discard_message('d/1')), 'f', 'it does not wait for a handler');
+$second->query_until(qr/sent/, "\\echo sent\nBEGIN; SELECT outbox.rewind_subscription($queue);\n");
+is_waiting('rewind_subscription');
+is(app("SET lock_timeout = '10s';" . discard_message('a/1')), 'f', 'nor for a rewind that does');
+$_->query_safe('ROLLBACK') foreach $first, $second;
+app(take('d/1'));
+is(sql('SET ROLE ops;' . discard_message('a/1') . discard_message('a/1')), "t\nf",
+	'an operator discards a failing message, once');
+is(app(discard_message('b/1')), 't', "the queue's role discards a snoozed one");
+is(state_of('a/1') . put('a/1'), 'OUTBOX/billing|discarded', 'it is neither called handled, nor stored again');
+put('a/4');
+is(parked(), 'c/1 c/2', 'nothing is parked by that');
+like(drain(), qr{^(?=.*a/2.*a/3.*a/4)(?=.*b/2)(\S+ ?){6}$}, 'and their aggregates go on in order');
+
 # --------------------------------------------------------- snoozed messages
 
 my $snoozed = q{SELECT aggregate_id, attempts, error_code IS NULL AND last_error IS NULL,
