@@ -69,9 +69,23 @@ class Browser:
     def text(self, selector):
         return self.run(f"document.querySelector({json.dumps(selector)}).innerText")
 
+    def texts(self, selector):
+        return self.run(f"[...document.querySelectorAll({json.dumps(selector)})].map((found) => found.innerText)")
+
+    def open(self, path):
+        self.follow(f"location = {json.dumps(path)}")
+
+    def address(self):
+        return self.run("location.pathname + location.search")
+
+    def double_click(self, selector):
+        """The second click comes a tenth of a second after the first, unless the next page has come by then."""
+        button = f"document.querySelector({json.dumps(selector)})"
+        self.follow(f"{button}.click(); setTimeout(() => {button}.click(), 100)")
+
     def look(self, name):
         """The page must fit a phone and a desktop. OUTBOX_SHOTS names a folder for screenshots."""
-        for width, scheme in (390, "dark"), (1400, "light"):
+        for width, scheme in (390, "dark"), (1280, "light"):
             self.call("Emulation.setDeviceMetricsOverride", width=width, height=800, deviceScaleFactor=1, mobile=False)
             self.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
             if folder := os.environ.get("OUTBOX_SHOTS"):

@@ -29,8 +29,11 @@ class Queue:
 
     def failing(self, aggregate, error="no such customer", payload=None):
         event_id = self.put(aggregate, payload=payload)
-        self._end_attempt("give_back(%s, event_id, attempt, %s, '1 h')", error)
+        self.fail_next(error)
         return event_id
+
+    def fail_next(self, error="no such customer"):
+        self._end_attempt("give_back(%s, event_id, attempt, %s, '1 h')", error)
 
     def snoozed(self, aggregate):
         self.put(aggregate)
@@ -40,6 +43,12 @@ class Queue:
         self.sql("SELECT outbox.park_message(%s, %s)", self.name, self.failing(aggregate))
         for event_type in followers:
             self.put(aggregate, event_type)
+
+    def pause(self):
+        self.sql("SELECT outbox.pause_subscription('OUTBOX', %s)", self.name)
+
+    def resume(self):
+        self.sql("SELECT outbox.resume_subscription('OUTBOX', %s)", self.name)
 
     def _end_attempt(self, call, *values):
         assert self.sql(f"SELECT outbox.{call} FROM outbox.receive(%s)", self.name, *values, self.name) == [(True,)]

@@ -48,4 +48,4 @@ class Staff:
 
     def history(self):
         entries = LogEntry.objects.filter(user=self.user).order_by("pk")
-        return [(entry.object_repr.partition(" (")[0], entry.change_message) for entry in entries]
+        return [(re.search(r"order .*(?= \()", entry.object_repr)[0], entry.change_message) for entry in entries]

@@ -17,12 +17,15 @@ def test_a_question_names_the_event_and_changes_nothing(billing, staff):
 def test_a_retry_makes_just_the_chosen_messages_due(billing, staff):
     billing.failing("1")
     billing.failing("2")
+    billing.put("2", "paid")
     billing.parked("3", "paid", "shipped")
     billing.parked("4")
     billing.failing("5")
     said = staff.act("retry", "1 placed", "2 placed", "3 placed", "3 paid")
     assert said == ["Retried 4 messages.", "Also retried 1 message of the same aggregates."]
-    assert billing.handle_all() == ["1 placed", "2 placed", "3 placed", "3 paid", "3 shipped"]
+    handled = billing.handle_all()
+    handled.remove("2 paid")
+    assert handled == ["1 placed", "2 placed", "3 placed", "3 paid", "3 shipped"]
     assert staff.history() == [(f"order {name}", "Retried.") for name in ("1 placed", "2 placed", "3 placed", "3 paid")]
 
 
@@ -52,15 +55,17 @@ def test_parking_takes_the_followers_along_and_is_in_the_history(billing, staff)
     billing.parked("2")
     question = staff.ask("park", "1 placed", "2 placed")
     assert notices(question) == ["Left out 1 message that had already been parked."]
-    assert staff.confirm(question) == ["Parked 1 message."]
+    assert staff.confirm(question) == ["Parked 1 message.", "Also parked 1 message of the same aggregate."]
     assert billing.listed_in("parked_messages") == ["1 placed", "1 paid", "2 placed"]
     assert "Parked." in staff.client.get(f"{LIST}{staff.messages()['1 placed'].pk}/history/").text
 
 
-def test_a_discard_leaves_the_followers_parked(billing, staff):
-    billing.failing("1")
-    billing.put("1", "paid")
-    assert staff.act("discard", "1 placed") == ["Discarded 1 message."]
+def test_the_discard_of_a_parked_message_leaves_the_followers_parked(billing, staff):
+    billing.parked("1", "paid")
+    assert staff.act("discard", "1 placed") == [
+        "Discarded 1 message.",
+        "Left 1 message of the same aggregate parked. New ones are parked too, until a retry.",
+    ]
     assert (billing.listed_in("parked_messages"), billing.handle_all()) == (["1 paid"], [])
     assert staff.history() == [("order 1 placed", "Discarded.")]
 
@@ -82,7 +87,7 @@ def test_a_message_that_a_colleague_has_discarded_takes_no_other_along(billing, 
     billing.parked("1", "paid")
     question = staff.ask("discard", "1 placed")
     staff.act("discard", "1 placed")
-    assert staff.confirm(question, followers="on") == [f"Did not discard {CHANGED}"]
+    assert staff.confirm(question, followers="on") == ["1 message had already been discarded."]
     assert (billing.listed_in("parked_messages"), len(staff.history())) == (["1 paid"], 1)
 
 
@@ -92,6 +97,21 @@ def test_a_message_that_a_colleague_has_retried_is_not_discarded(billing, staff)
     staff.act("retry", "1 placed")
     assert staff.confirm(question) == [f"Did not discard {CHANGED}"]
     assert billing.handle_all() == ["1 placed"]
+
+
+def test_a_failing_message_is_discarded_although_it_has_become_due(billing, staff):
+    billing.failing("1")
+    question = staff.ask("discard", "1 placed")
+    billing.sql("UPDATE outbox.queued_message SET due_at = now()")
+    assert staff.confirm(question) == ["Discarded 1 message."]
+
+
+def test_an_action_before_the_question_is_not_taken_for_its_answer(billing, staff):
+    billing.failing("1")
+    staff.act("retry", "1 placed")
+    question = staff.ask("retry", "1 placed")
+    billing.handle_all()
+    assert staff.confirm(question) == [f"Did not retry {CHANGED}"]
 
 
 def test_a_message_that_has_gone_before_the_question_is_reported(billing, staff):
@@ -142,8 +162,13 @@ def test_the_parked_messages_of_a_handler_in_sql_are_retried_and_discarded(billi
             FROM outbox.subscription s, generate_series(1, 3) i WHERE s.durable = 'in_sql'""")
         assert staff.states() == [(f"{number} placed", "Parked") for number in (1, 2, 3)]
         assert "division by zero" in staff.details("1 placed")
-        assert staff.act("retry", "1 placed") == ["Retried 1 message."]
+        assert staff.act("retry", "1 placed") == [
+            "Retried 1 message.",
+            "The queue in_sql is paused, so its messages wait for outbox.resume_subscription().",
+        ]
         assert staff.act("discard", "2 placed") == ["Discarded 1 message."]
+        assert staff.states() == [("3 placed", "Parked"), ("1 placed", "Paused")]
+        assert notices(staff.ask("retry", "1 placed")) == ["Left out 1 message that had already been retried."]
         left = billing.sql("SELECT aggregate_id, retry FROM outbox.parked_messages ORDER BY id")
         assert left == [("1", True), ("3", False)]
     finally:

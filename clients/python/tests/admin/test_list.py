@@ -14,7 +14,7 @@ def test_failures_come_before_followers_and_snoozed_messages(billing, staff):
         ("3 placed", "Failing"),
         ("2 placed", "Parked"),
         ("2 paid", "Parked behind"),
-        ("1 placed", "Waiting"),
+        ("1 placed", "Snoozed"),
     ]
 
 

@@ -14,7 +14,7 @@ def as_role(alias):
 def test_a_user_without_the_permission_sees_nothing(billing, staff, new_staff):
     billing.failing("1")
     key, client = staff.messages()["1 placed"].pk, new_staff().client
-    for path in "", f"{key}/change/", f"{key}/history/", "default:1234567/change/":
+    for path in "", "history/", f"{key}/change/", f"{key}/history/", "default:1234567/change/":
         assert client.get(LIST + path).status_code == 403
     assert LIST not in client.get("/admin/").text
 
@@ -92,3 +92,9 @@ def test_a_database_without_readable_queues_says_what_it_needs(billing, staff, a
         response = staff.client.get(LIST)
     assert "outbox.grant_consumer()" in notices(response)[0]
     assert response.context["cl"].result_count == 0
+
+
+def test_a_reader_who_cannot_see_pauses_gets_the_list(billing, staff):
+    billing.failing("1")
+    with as_role("only_reader"):
+        assert staff.states() == [("1 placed", "Failing")]

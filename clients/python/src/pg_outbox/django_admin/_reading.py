@@ -11,7 +11,7 @@ from django.db.models import QuerySet
 from django.db.models.sql.datastructures import BaseTable
 
 from .._core import admin_sql
-from .._core.admin_sql import FAILING_VIEWS, PARKED_VIEWS
+from .._core.admin_sql import FAILING_VIEWS, PARKED_VIEWS, SUBSCRIPTIONS_VIEW
 from .models import Message
 
 TEXT_LIMIT = 10_000
@@ -47,7 +47,7 @@ class Reader:
         self._has_payloads: dict[str, bool] = {}
         if self._connection.vendor == "postgresql":
             with self._connection.cursor() as cursor:
-                cursor.execute(admin_sql.READABLE_VIEWS, [[*FAILING_VIEWS, *PARKED_VIEWS]])
+                cursor.execute(admin_sql.READABLE_VIEWS, [[*FAILING_VIEWS, *PARKED_VIEWS, SUBSCRIPTIONS_VIEW]])
                 self._has_payloads = dict(cursor.fetchall())
         readable = ([view for view in pair if view in self._has_payloads] for pair in (FAILING_VIEWS, PARKED_VIEWS))
         self.views = [views[0] for views in readable if views]
@@ -56,13 +56,17 @@ class Reader:
     def may_read_all_texts(self) -> bool:
         return all(self._has_payloads[view] for view in self.views)
 
+    @property
+    def sees_all_queues(self) -> bool:
+        return self.views == [FAILING_VIEWS[0], PARKED_VIEWS[0]]
+
     def messages(self) -> Any:
         """Returns a QuerySet. Evaluate it inside by_index()."""
         messages = QuerySet(Message, using=self.database)
         if not self.views:
             return messages.none()
-        sql = " UNION ALL ".join(admin_sql.messages(view) for view in self.views)
-        messages.query.join(_Subquery(Message._meta.db_table, None, sql, [self.database] * len(self.views)))
+        sql = admin_sql.messages(self.views, sees_pauses=SUBSCRIPTIONS_VIEW in self._has_payloads)
+        messages.query.join(_Subquery(Message._meta.db_table, None, sql, [self.database]))
         return messages
 
     def content(self, number: int) -> Content | None:

@@ -8,6 +8,7 @@ from django.utils.html import format_html
 # Control characters are invisible, and those for the direction of writing would reorder the text around them.
 _CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]")
 _BINARY_BYTES = 256
+_KEPT_OF_ERROR = 1000
 
 
 def _visible(text: str) -> str:
@@ -18,6 +19,24 @@ def one_line(text: str, limit: int) -> str:
     """The result has at most `limit` characters, and ends with an ellipsis if it is cut."""
     line = _visible(text[: limit + 1].replace("\n", " "))
     return line if len(line) <= limit else line[: limit - 1] + "…"
+
+
+def both_ends(name: str, limit: int) -> str:
+    """Like one_line(), but it cuts the middle, because long names often differ only at their end."""
+    line = _visible(name.replace("\n", " "))
+    end = limit // 3
+    return line if len(line) <= limit else f"{line[: limit - end - 1]}…{line[-end:]}"
+
+
+def error_block(error: str, limit: int) -> str:
+    """Returns HTML for an error. Its whole length is not known if outbox has cut it."""
+    if len(error) == _KEPT_OF_ERROR:
+        return _with_note(error, f"Only the first {_KEPT_OF_ERROR:,} characters of an error are stored.")
+    return block(error[:limit], len(error))
+
+
+def count(number: int) -> str:
+    return "1 message" if number == 1 else f"{number:,} messages"
 
 
 def block(start: str, length: int) -> str:

@@ -5,15 +5,18 @@ from typing import Any
 from django.db import models
 
 from .._core.admin_sql import State
-from ._text import one_line
+from ._text import both_ends
 
 __all__ = ["Message"]
 
 _STATES = {
     State.FAILING.value: "Failing",
     State.PARKED.value: "Parked",
+    State.DUE.value: "Due",
+    State.RUNNING.value: "Running",
+    State.PAUSED.value: "Paused",
     State.BEHIND.value: "Parked behind",
-    State.WAITING.value: "Waiting",
+    State.SNOOZED.value: "Snoozed",
 }
 
 
@@ -33,6 +36,9 @@ class Message(models.Model):
     stream = models.TextField()
     queue = models.TextField()
     state = models.IntegerField(choices=_STATES)
+    is_parked = models.BooleanField()
+    is_paused = models.BooleanField()
+    """Whether its queue is paused."""
     event_id = models.TextField(null=True)
     event_type = models.TextField(null=True)
     aggregate_type = models.TextField(null=True)
@@ -45,6 +51,9 @@ class Message(models.Model):
     next_attempt_at = models.DateTimeField("next attempt", null=True)
 
     objects = _NoRows()
+
+    last_action = ""
+    """What was just done to it, such as "Parked". The admin's recent actions show nothing but str() of a message."""
 
     class Meta:
         managed = False
@@ -59,20 +68,23 @@ class Message(models.Model):
 
     def __str__(self) -> str:
         """The admin's history keeps 200 characters of this, which must include the event's id."""
-        return f"{self.title} ({self.event_id} in {one_line(self.queue, 40)})"
+        return f"{self.last_action} {self._named(36)} ({self.event_id} in {both_ends(self.queue, 36)})".lstrip()
 
     @property
     def title(self) -> str:
-        names = [name for name in (self.aggregate_type, self.aggregate_id, self.event_type) if name]
-        return " ".join(one_line(name, 36) for name in names) or one_line(self.subject or "no subject", 72)
+        return self._named(200)
+
+    @property
+    def queue_title(self) -> str:
+        return both_ends(self.queue, 200)
 
     @property
     def database(self) -> str:
         return database_of(self.key)
 
-    @property
-    def is_parked(self) -> bool:
-        return self.state in (State.PARKED, State.BEHIND)
+    def _named(self, limit: int) -> str:
+        names = [name for name in (self.aggregate_type, self.aggregate_id, self.event_type) if name]
+        return " ".join(both_ends(name, limit) for name in names or [self.subject or "no subject"])
 
 
 def database_of(key: str) -> str:

@@ -1,4 +1,7 @@
-"""A project with the admin. libpq's variables name the database, and OTHER_DATABASE has the other edition."""
+"""A project with the admin. libpq's variables name the database, and OTHER_DATABASE has the other edition.
+
+With POOLER_PORT, the project connects through PgBouncer.
+"""
 
 import os
 
@@ -30,11 +33,12 @@ TEMPLATES = [
 ]
 
 _default = {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"], "USER": "app"}
+_default["PORT"] = os.environ.get("POOLER_PORT", "")
 DATABASES = {
     "default": _default,
     "replica": _default | {"OPTIONS": {"options": "-c default_transaction_read_only=on"}},
     "other": _default | {"NAME": os.environ["OTHER_DATABASE"]},
     "serializable": _default | {"OPTIONS": {"options": "-c default_transaction_isolation=serializable"}},
     "sqlite": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
-    **{role: _default | {"USER": role} for role in ("on_call", "watcher", "auditor", "stranger")},
+    **{role: _default | {"USER": role} for role in ("on_call", "watcher", "auditor", "only_reader", "stranger")},
 }
