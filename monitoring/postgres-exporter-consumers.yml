@@ -1,5 +1,5 @@
 
-# Optional queries on the NATS consumers that the table public.watched_consumers names; see docs/read-models.md.
+# Optional queries on the NATS consumers that the table public.watched_consumers names; see docs/monitoring.md.
 # Append this file to postgres-exporter.yml. Each scrape then asks NATS once for each of their streams.
 
 outbox_consumer_watched:

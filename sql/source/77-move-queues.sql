@@ -23,6 +23,7 @@ BEGIN
     INSERT INTO outbox.subscription_loss SELECT * FROM outbox_kit.subscription_loss;
     INSERT INTO outbox.discarded_message SELECT * FROM outbox_kit.discarded_message;
     INSERT INTO outbox.queue SELECT * FROM outbox_kit.queue;
+    INSERT INTO outbox.queue_rebuild SELECT * FROM outbox_kit.queue_rebuild;
     INSERT INTO outbox.queued_message
     SELECT m.id, m.order_key, m.taken_at, m.stored_at, m.due_at, m.failed_at, m.event_id, m.queue, m.subscription,
            m.attempts, m.behind, m.leased, m.parked, m.last_error, ROW((m.message).*)::outbox.message
@@ -41,6 +42,7 @@ BEGIN
             HINT = format('If your migrations run as that role, run GRANT %s TO %s;', out_of_reach, owner);
     END IF;
     TRUNCATE outbox_kit.queued_message;
+    DELETE FROM outbox_kit.queue_rebuild WHERE true;
     DELETE FROM outbox_kit.queue WHERE true;
     DELETE FROM outbox_kit.subscription WHERE true;
 END $$;

@@ -48,6 +48,7 @@ COMMENT ON TABLE outbox.source_queues IS 'one row: the subscriptions that a side
 COMMENT ON TABLE outbox.source_filler IS 'what the sidecar''s worker of each subscription has last reported';
 
 -- @from consume/take_over.sql left_consumer
+-- @from queue/tables.sql queue_rebuild
 -- @from access/rights.sql only_owner_writes
 
 -- Their rows decide who may read which stream.

@@ -26,6 +26,7 @@ BEGIN
     RETURN jsonb_build_object(
         'token', new_token,
         'position', (SELECT p FROM outbox.subscription_position p WHERE p.subscription = s.id),
+        'stage', outbox.rebuild_stage(s),
         'takes_over', (SELECT true FROM outbox.subscription_claim c WHERE c.subscription = s.id),
         'left_at_delivery', coalesce(
             (SELECT l.delivery FROM outbox.left_consumer l WHERE (l.stream, l.durable) = (s.stream, s.durable)), -1),
@@ -91,6 +92,9 @@ BEGIN
         PERFORM set_config('synchronous_commit', 'off', true), set_config('lock_timeout', '1s', true);
         PERFORM outbox.wake_queue(request->>'durable');
         RETURN '{}';
+    ELSIF request->>'step' = 'end history' THEN
+        -- To wait for these locks while holding the one below could deadlock.
+        PERFORM outbox.lock_rebuild(q.id) FROM outbox.queue q WHERE q.name = request->>'durable';
     END IF;
     SELECT * INTO s FROM outbox.subscription t
     WHERE t.stream = request->>'stream' AND t.durable = request->>'durable' AND t.subject = request->>'subject'
@@ -114,6 +118,9 @@ BEGIN
         RETURN outbox.source_store(s, request);
     ELSIF request->>'step' = 'room' THEN
         RETURN jsonb_build_object('token', request->'token', 'room', outbox.room_in_queue(s.durable, true));
+    ELSIF request->>'step' = 'end history' THEN
+        PERFORM outbox.end_history(s.id);
+        RETURN jsonb_build_object('token', request->'token');
     END IF;
     PERFORM outbox.source_note_report(s.id, request->'report');
     RETURN jsonb_build_object('token', request->'token');

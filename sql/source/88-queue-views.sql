@@ -16,7 +16,7 @@ SELECT s.stream, s.durable, nullif(s.subject, '') AS subject, s.handler, s.run_a
            FROM outbox.queued_failing m WHERE m.subscription = s.id ORDER BY m.failed_at DESC LIMIT 1
        ) COLLATE "default") AS last_error,
        coalesce(l.missed, 0) AS missed, coalesce(l.doubts, 0) AS doubts, s.route, s.poison_policy,
-       coalesce(s.route, s.stream) || '/' || s.durable AS inbox, s.skip_markers,
+       coalesce(s.inbox, coalesce(s.route, s.stream) || '/' || s.durable) AS inbox, s.skip_markers,
        -- Until a worker has begun after a rewind, a zero is the former worker's.
        greatest(CASE WHEN w.lag > '0' THEN w.lag + (clock_timestamp() - w.reported_at)
                      WHEN p.rewound IS NULL THEN w.lag END,

@@ -10,6 +10,7 @@ COMMENT ON FUNCTION outbox.lag_limit IS 'outbox.lag_warning as the sidecar has l
 -- @from consume/partitions.sql partition_findings
 -- @from queue/health.sql capped queue_failure_findings taken_messages queue_handler_findings queue_room_findings
 -- @from queue/health.sql queue_findings
+-- @from queue/rebuild.sql rebuild_findings
 
 -- A sidecar that fails is followed by another one within a minute.
 CREATE OR REPLACE FUNCTION outbox.source_filler_findings(OUT reason text, OUT detail text, OUT remedy text)
@@ -103,6 +104,7 @@ BEGIN
                    replace(coalesce(f.remedy, r.remedy), 'As a superuser', 'As the owner of the kit'), r.section)
         FROM (SELECT * FROM outbox.source_filler_findings()
               UNION ALL SELECT * FROM outbox.queue_findings()
+              UNION ALL SELECT * FROM outbox.rebuild_findings()
               UNION ALL SELECT * FROM outbox.partition_findings()
               UNION ALL SELECT * FROM outbox.source_backlog_findings()) f
         JOIN (VALUES
@@ -119,6 +121,9 @@ BEGIN
              'it first, or they repeat the original''s work.'),
             ('subscription_blocked', 'critical', 'Too many messages fail', NULL),
             ('messages_missed', 'critical', 'Messages missed', NULL),
+            ('rebuild_failed', 'critical', 'Queue is rebuilt', NULL),
+            ('queue_rebuilding', 'warning', 'Queue is rebuilt',
+             'Keep the handlers of this queue running. The warning ends by itself.'),
             ('messages_in_doubt', 'warning', 'Messages missed', NULL),
             ('messages_parked', 'warning', 'Message parked', NULL),
             ('queue_full', 'warning', 'Queue is full', NULL),

@@ -235,6 +235,7 @@ start_connection(int64 now)
 		connect_at = now + IDLE_MS * INT64CONST(1000);
 		return;
 	}
+	config.needs_end = consumer.stage == CONSUMER_STAGE_HISTORY;
 	config.window = Max(MIN_WINDOW, WINDOW_BATCHES * consumer.batch_size);
 	/* This comes last: whatever time passes before the client is started moves the beginning past messages that are wanted. */
 	if (config.start_new)
@@ -318,7 +319,9 @@ take_arrived(const BrokerConsumeStatus *status)
 		SetLatch(MyLatch);
 	after.drained_up_to = status->drained_up_to;
 	consumer.full = after.full;
+	consumer.is_at_end = status->drained_up_to >= status->stream_end;
 	consumer.nats_time_us = after.server_time_us;
+	consumer.has_nats_time = after.pending_after > 0;
 	show_progress();
 	outbox_consumer_account_settle(&consumer, &after);
 }

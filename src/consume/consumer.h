@@ -46,6 +46,15 @@ typedef struct ConsumerAccount
 	uint64		last;
 } ConsumerAccount;
 
+/* What a rebuild asks of a queue's worker: outbox.rebuild_stage(). */
+typedef enum ConsumerStage
+{
+	CONSUMER_STAGE_NONE,
+	CONSUMER_STAGE_HELD, /* store nothing */
+	CONSUMER_STAGE_HISTORY, /* read the stream of a replay, and report its end */
+	CONSUMER_STAGE_REBUILT /* leave out what the stream had long before from_time */
+} ConsumerStage;
+
 /* What the worker of a source's queue knows of that source: consumer_source.c. */
 typedef struct ConsumerSource
 {
@@ -54,6 +63,7 @@ typedef struct ConsumerSource
 	char owner[48]; /* how the durable consumer names the source */
 	int64 left_at_delivery; /* as in BrokerConsumeConfig */
 	int64 start_age_us; /* how long ago a queue with from_now was created; -1: it wants all messages */
+	ConsumerStage stage;
 	int64 room; /* for further messages, as last heard */
 	int stored; /* the new messages of the last request; -1: it has saved nothing */
 	bool has_listener; /* who waits for those messages */
@@ -72,6 +82,7 @@ typedef struct Consumer
 	int			revision;
 	OutboxSubscriptionKind kind;
 	int queue_id; /* if it fills a queue of this database */
+	ConsumerStage stage;
 	char	   *name;			/* in messages */
 	char	   *inbox_name;		/* which other subscriptions may share */
 	char	   *stream;
@@ -92,7 +103,9 @@ typedef struct Consumer
 	bool		running;		/* it has got so far as to receive */
 	int64		stream_created_ns;
 	bool		full;			/* it receives nothing until messages leave the queue */
+	bool is_at_end; /* it has received all that the stream has */
 	int64 nats_time_us; /* the server's clock shows at least this */
+	bool has_nats_time; /* it comes from a delivery, and not only from the stream's last message */
 	ConsumerQueue queue;
 	ConsumerAccount account;
 	int batch_limit; /* at most batch_size */

@@ -31,6 +31,37 @@
 /* After a notification has failed, none is tried for this long. Handlers find the messages by polling. */
 #define WAKE_PAUSE_US INT64CONST(10000000)
 
+/* So much may the clocks of NATS servers differ, before is_before_history() could take a new message for an old one. */
+#define SKEW_US INT64CONST(10000000)
+
+/* The end of a history is reported this often, until outbox.end_history() accepts it. */
+#define END_HISTORY_US INT64CONST(1000000)
+
+/*
+ * A queue that was behind at its hold still has older messages in the live stream. The history has either had them, or
+ * begins after them, and then they would follow newer events of their aggregates. The age is never overestimated.
+ */
+static bool
+is_before_history(const Consumer *consumer, const BrokerReceived *received)
+{
+	int64 age_us = consumer->nats_time_us - received->published_ns / 1000;
+
+	return age_us > SKEW_US && age_us - SKEW_US > llabs(GetCurrentTimestamp() - consumer->from_time);
+}
+
+static bool
+skips(const Consumer *consumer, const BrokerReceived *received)
+{
+	return outbox_consumer_skips(consumer, received) || (consumer->stage == CONSUMER_STAGE_REBUILT && is_before_history(consumer, received));
+}
+
+/* is_before_history() needs the server's time, which the connection learns within a second of its first delivery. */
+static bool
+must_wait(const Consumer *consumer)
+{
+	return consumer->stage == CONSUMER_STAGE_HELD || (consumer->stage == CONSUMER_STAGE_REBUILT && !consumer->has_nats_time);
+}
+
 /* Returns how many messages fit. Nobody else stores any until the transaction ends. */
 static int64
 find_room(const Consumer *consumer)
@@ -71,7 +102,7 @@ gather(Consumer *consumer, ConsumerTry *try, int64 room)
 		consumer_queue_assume_done(at);
 		try->done++;
 		bytes += received->data_len;
-		if (!outbox_consumer_skips(consumer, received))
+		if (!skips(consumer, received))
 			(void) accumArrayResult(messages, outbox_consumer_message(consumer, at), false, consumer->message_type, CurrentMemoryContext);
 	}
 	return messages;
@@ -86,7 +117,7 @@ store_lone_message(Consumer *consumer, ConsumerTry *try)
 	Oid types[5] = {INT4OID, INT4OID, TEXTOID, consumer->message_type, TIMESTAMPTZOID};
 	Datum values[5] = {Int32GetDatum(consumer->queue_id), Int32GetDatum(consumer->id), CStringGetTextDatum(consumer->inbox_name)};
 
-	if (lone->next != NULL || outbox_consumer_skips(consumer, lone->message))
+	if (lone->next != NULL || consumer->stage == CONSUMER_STAGE_HISTORY || skips(consumer, lone->message))
 		return false;
 	values[3] = outbox_consumer_message(consumer, lone);
 	values[4] = TimestampTzGetDatum(outbox_consumer_nats_time(consumer));
@@ -192,16 +223,43 @@ wake_handlers(Consumer *consumer)
 			 errdetail("Its handlers find new messages by polling.")));
 }
 
+/* All messages of the history are stored. If the database agrees, it removes this subscription. */
+static void
+end_history(Consumer *consumer)
+{
+	static SPIPlanPtr plan = NULL;
+	MemoryContext context = CurrentMemoryContext;
+	Oid type = INT4OID;
+	Datum value = Int32GetDatum(consumer->id);
+
+	consumer->retry_at = outbox_clock_now() + END_HISTORY_US;
+	if (consumer->kind == OUTBOX_FILLS_SOURCE)
+	{
+		outbox_consumer_source_end_history(consumer);
+		return;
+	}
+	outbox_consumer_begin(consumer, false);
+	outbox_consumer_run_own(&plan, "SELECT outbox.end_history($1)", 1, &type, &value);
+	outbox_consumer_commit();
+	MemoryContextSwitchTo(context);
+}
+
 int64
 outbox_consumer_fill(Consumer *consumer)
 {
 	static int64 wait_us = 0;
+	bool has_history = consumer->stage == CONSUMER_STAGE_HISTORY && consumer->running && consumer->is_at_end;
 	ConsumerTry try = {0};
 
-	if (consumer->queue.head == NULL)
+	if (must_wait(consumer) || (consumer->queue.head == NULL && !has_history))
 		return PG_INT64_MAX;
 	if (outbox_clock_now() < consumer->retry_at)
 		return consumer->retry_at;
+	if (consumer->queue.head == NULL)
+	{
+		end_history(consumer);
+		return consumer->retry_at;
+	}
 	if (consumer->kind == OUTBOX_FILLS_SOURCE)
 		send_batch(consumer, &try);
 	else

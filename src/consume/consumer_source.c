@@ -78,7 +78,7 @@ take_answer(Consumer *consumer, const char *answer)
 	outbox_consumer_begin(consumer, false);
 	values[1] = outbox_text_datum(answer);
 	outbox_consumer_run_own(&plan, "SELECT coalesce(token::text, ''), room, stored, owner, start_age_us,"
-								   " ($2::jsonb ->> 'left_at_delivery')::bigint, $2::jsonb @> '{\"wake\": true}'"
+								   " ($2::jsonb ->> 'left_at_delivery')::bigint, $2::jsonb @> '{\"wake\": true}', $2::jsonb ->> 'stage'"
 								   " FROM outbox.bridge_queue_answer($1, $2::jsonb)",
 							2, types, values);
 	strlcpy(source->token, outbox_spi_text(0, 1), sizeof(source->token));
@@ -91,6 +91,7 @@ take_answer(Consumer *consumer, const char *answer)
 		strlcpy(source->owner, outbox_spi_text(0, 4), sizeof(source->owner));
 		source->start_age_us = outbox_spi_is_null(0, 5) ? -1 : DatumGetInt64(outbox_spi_value(0, 5));
 		source->left_at_delivery = DatumGetInt64(outbox_spi_value(0, 6));
+		source->stage = outbox_consumer_stage(outbox_spi_text(0, 8));
 	}
 	outbox_consumer_commit();
 	MemoryContextSwitchTo(context);
@@ -154,6 +155,7 @@ outbox_consumer_source_load(Consumer *consumer, BrokerConsumeConfig *config)
 	/* The source's clock need not agree with ours. The time of the call can only make the beginning earlier. */
 	config->start_new = consumer->source.start_age_us >= 0;
 	consumer->from_time = asked_at - consumer->source.start_age_us;
+	consumer->stage = consumer->source.stage;
 	config->wants_own_past = true;
 	config->left_at_delivery = consumer->source.left_at_delivery;
 	return CONSUMER_LOADING_DONE;
@@ -163,6 +165,13 @@ void
 outbox_consumer_source_ask_for_room(Consumer *consumer)
 {
 	(void) call(consumer, "room");
+}
+
+void
+outbox_consumer_source_end_history(Consumer *consumer)
+{
+	if (outbox_consumer_source_is_loaded(consumer))
+		(void) call(consumer, "end history");
 }
 
 const char *

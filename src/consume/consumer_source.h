@@ -38,6 +38,9 @@ extern bool outbox_consumer_source_send(Consumer *consumer);
 /* Sets ConsumerSource.room. */
 extern void outbox_consumer_source_ask_for_room(Consumer *consumer);
 
+/* Lets the source call outbox.end_history(). */
+extern void outbox_consumer_source_end_history(Consumer *consumer);
+
 /*
  * Lets the source notify the queue's listeners, if its last answer has asked for that.
  * Returns NULL, or why that has failed. The position stays loaded either way.

@@ -314,6 +314,16 @@ read_subscription(Consumer *consumer)
 	consumer->message_type = DatumGetObjectId(outbox_spi_value(0, 10));
 }
 
+ConsumerStage
+outbox_consumer_stage(const char *name)
+{
+	if (name == NULL)
+		return CONSUMER_STAGE_NONE;
+	if (strcmp(name, "held") == 0)
+		return CONSUMER_STAGE_HELD;
+	return strcmp(name, "history") == 0 ? CONSUMER_STAGE_HISTORY : CONSUMER_STAGE_REBUILT;
+}
+
 /* Tells the client where to begin. A rewound subscription has no position, but it still has its mark of the stream. */
 static void
 load_position(const Consumer *consumer, BrokerConsumeConfig *config)
@@ -353,12 +363,13 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 	outbox_consumer_run_own(&row_plan, "SELECT s.stream, s.durable, s.subject, coalesce(s.handler, ''), s.stream || '/' || s.durable, s.ordered, s.max_attempts,"
 									   " (pg_catalog.extract('epoch', s.ack_wait) * 1000)::integer, s.batch_size, 'outbox.message'::pg_catalog.regtype::oid,"
 									   " s.from_time, outbox.inbox_of(s), s.skip_markers, s.poison_policy = 'block',"
-									   " coalesce(outbox.queue_of(ARRAY[s.id]), 0)"
+									   " coalesce(outbox.queue_of(ARRAY[s.id]), 0), outbox.rebuild_stage(s)"
 									   " FROM outbox.subscription s WHERE s.id = $1 AND s.revision = $2 AND NOT s.paused",
 							2, types, values);
 	leave_unless(SPI_processed > 0, "its subscription has changed");
 	consumer->from_time = DatumGetTimestampTz(outbox_spi_value(0, 11));
 	config->start_new = !outbox_spi_is_null(0, 11);
+	consumer->stage = outbox_consumer_stage(outbox_spi_text(0, 16));
 	if (consumer->name == NULL)
 		read_subscription(consumer);
 	load_position(consumer, config);

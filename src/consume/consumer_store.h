@@ -68,6 +68,9 @@ extern void outbox_consumer_commit_notification(void);
 /* A statement as the superuser; its plan is made at the first use and kept. The rows are in SPI_tuptable. */
 extern void outbox_consumer_run_own(SPIPlanPtr *plan, const char *query, int count, Oid *types, Datum *values);
 
+/* Reads a result of outbox.rebuild_stage(), which may be NULL. */
+extern ConsumerStage outbox_consumer_stage(const char *name);
+
 /* Puts the events into the inbox, and sets is_new. unaccept takes the new ones out again. */
 extern void outbox_consumer_accept(const Consumer *consumer, Handled *items, int count);
 extern void outbox_consumer_unaccept(const Consumer *consumer, const Handled *items, int count);

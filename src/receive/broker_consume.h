@@ -64,6 +64,7 @@ typedef struct BrokerConsumeConfig
 	uint64_t awaited; /* the last message that the owner has received and not finished; 0: none */
 	uint64_t	delivery;		/* the durable consumer's last delivery that the owner has on record; 0: unknown */
 	BrokerStreamMark mark;		/* the last one that the owner has on record */
+	bool needs_end; /* the owner acts on the end of the stream, so drained_up_to needs evidence even with a filter */
 	int			window;			/* messages received and not finished, at most */
 } BrokerConsumeConfig;
 
@@ -116,6 +117,7 @@ typedef struct BrokerConsumeStatus
 	bool		full;			/* the owner has taken all messages, and must finish some before more are requested */
 	uint64_t	reached;		/* where the owner's account begins */
 	uint64_t	drained_up_to;	/* no message up to this sequence will come any more; 0: unknown */
+	uint64_t stream_end; /* the stream's last sequence, at the latest look */
 	uint64_t	delivery;		/* the number of the last delivery */
 	BrokerStreamMark mark;		/* the latest one */
 	uint64_t	rewritten_from;	/* the stream has gone back, and has other messages from this sequence on; 0: no sign of that */

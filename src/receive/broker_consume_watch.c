@@ -60,17 +60,19 @@ broker_consume_note_history(BrokerConsumer *consumer)
 {
 	const BrokerStream *stream = &consumer->stream;
 	BrokerStreamHistory history = BROKER_HISTORY_WHOLE;
+	bool is_news;
 
 	if (stream->facts.interest_retention || stream->facts.workqueue_retention)
 		history = BROKER_HISTORY_UNACKNOWLEDGED;
 	else if (stream->extent.first_sequence > stream->extent.base_sequence + 1 && removes_by_limits(&stream->facts, consumer->status.is_bucket))
 		history = BROKER_HISTORY_TRIMMED;
-	if (history == consumer->status.history)
-		return;
+	is_news = history != consumer->status.history;
 	pthread_mutex_lock(&consumer->lock);
 	consumer->status.history = history;
+	consumer->status.stream_end = (uint64_t) stream->extent.last_sequence;
 	pthread_mutex_unlock(&consumer->lock);
-	broker_wake(consumer->post->wake_fd);
+	if (is_news)
+		broker_wake(consumer->post->wake_fd);
 }
 
 /*
@@ -194,6 +196,7 @@ look_at_consumer(BrokerConsumer *consumer, bool exhausted)
 	char error[BROKER_TEXT_SIZE];
 	BrokerSight sight = broker_consume_ask_durable(consumer, &info, error);
 	bool contiguous = consumer->status.contiguous;
+	bool is_exact = contiguous || consumer->config.needs_end;
 	uint64_t drained = 0;
 	bool is_idle;
 
@@ -223,10 +226,10 @@ look_at_consumer(BrokerConsumer *consumer, bool exhausted)
 	/* The server's count can lag behind the stream, so a loss is declared only of what the previous look saw. */
 	if (is_idle && consumer->last_at_look > 0 &&
 		(!contiguous || broker_consume_may_be_gone(consumer, consumer->accounted, consumer->last_at_look)) &&
-		has_passed(consumer, info, contiguous ? consumer->last_at_look : consumer->config.awaited))
+		has_passed(consumer, info, is_exact ? consumer->last_at_look : consumer->config.awaited))
 	{
 		pthread_mutex_lock(&consumer->lock);
-		drained = consumer->status.drained_up_to = contiguous ? consumer->last_at_look : last;
+		drained = consumer->status.drained_up_to = is_exact ? consumer->last_at_look : last;
 		pthread_mutex_unlock(&consumer->lock);
 	}
 	jsConsumerInfo_Destroy(info);

@@ -128,7 +128,7 @@ $limit_waits;
 GRANT CREATE ON SCHEMA public TO app;
 SELECT outbox.grant_producer('app'), outbox.grant_consumer('app'), outbox.grant_operator('operator');
 SQL
-	$self->sql($self->documented('read-models.md', qr/watched_consumers/));
+	$self->sql($self->documented('monitoring.md', qr/watched_consumers/));
 	wait_relay($self->primary, 'shop', timeout => 60);
 	$self->sql($APPLICATION, 'app');
 	return;

@@ -115,6 +115,7 @@ BEGIN
     -- The lock waits for the workers' transactions, and the new revision keeps those workers from beginning another.
     PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
     own := outbox.own_subscriptions(caller, stream, durable);
+    PERFORM outbox.check_rebuild_to_rewind(queue, partial);
     PERFORM outbox.check_inbox_to_rewind(own);
     PERFORM outbox.check_streams_to_rewind(own) WHERE partial IS NOT TRUE;
     UPDATE outbox.subscription s SET revision = s.revision + 1, from_time = NULL WHERE s.id = ANY (own);

@@ -304,7 +304,7 @@ BEGIN
     UPDATE outbox.subscription s SET paused = false, revision = s.revision + 1
     WHERE s.id = ANY (own) AND s.paused;
     IF NOT FOUND THEN
-        RETURN false;
+        RETURN outbox.end_hold(outbox.queue_of(own));
     END IF;
     PERFORM outbox.tell_consumers(true);
     RETURN true;
@@ -313,7 +313,8 @@ COMMENT ON FUNCTION outbox.resume_subscription_for IS 'what outbox.resume_subscr
 
 CREATE FUNCTION outbox.resume_subscription(stream text, durable text) RETURNS boolean
 LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
-COMMENT ON FUNCTION outbox.resume_subscription(text, text) IS 'continues a paused subscription. Returns false if it was not paused';
+COMMENT ON FUNCTION outbox.resume_subscription(text, text) IS
+'continues a paused subscription. If a queue is not paused but held, it ends the hold. Returns false if it did neither';
 
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE',
     unnest('{subscribe, unsubscribe, pause_subscription, resume_subscription}'::name[]);

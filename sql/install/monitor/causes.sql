@@ -36,6 +36,7 @@ BEGIN
         WHEN reason = 'subscription_late'
             THEN no_workers || no_commits || '{subscription_paused, subscription_stopped, consumer_in_use}'
                  || '{subscription_blocked, queue_unattended, subscription_failing, subscription_denied}'
+                 || '{rebuild_failed, queue_rebuilding}'
         WHEN reason = 'queue_full'
             THEN '{subscription_stopped, queue_unattended, subscription_failing}'
     END;

@@ -82,12 +82,17 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off AS $$
 DECLARE
     queue integer;
     inbox text;
+    is_history boolean;
     is_new boolean[];
     new_messages outbox.message[];
     stored integer;
 BEGIN
-    SELECT q.id, outbox.inbox_of(s) INTO STRICT queue, inbox
+    SELECT q.id, outbox.inbox_of(s), s.inbox IS NOT NULL INTO STRICT queue, inbox, is_history
     FROM outbox.subscription s JOIN outbox.queue q ON q.name = s.durable WHERE s.id = subscription;
+    IF is_history THEN
+        subscription := queue;
+        messages := outbox.as_live_messages(queue, messages);
+    END IF;
     IF cardinality(messages) = 1 THEN
         stored := outbox.store_lone_message(queue, subscription, inbox, messages[1], nats_time);
         IF stored IS NOT NULL THEN

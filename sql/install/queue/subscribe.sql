@@ -80,7 +80,8 @@ BEGIN
     WITH updated AS (
         UPDATE outbox.subscription s
         SET subject = coalesce(outbox.partition_filter(subject, s.route, s.stream), subject), revision = s.revision + 1
-        WHERE s.durable = q.name AND s.subject <> coalesce(outbox.partition_filter(subject, s.route, s.stream), subject)
+        WHERE s.durable = q.name AND s.inbox IS NULL
+          AND s.subject <> coalesce(outbox.partition_filter(subject, s.route, s.stream), subject)
         RETURNING s.id
     )
     SELECT array_agg(u.id) INTO changed FROM updated u;
@@ -108,7 +109,7 @@ DECLARE
     was record;
 BEGIN
     SELECT min(coalesce(s.route, s.stream)) AS stream, count(*) AS partitions INTO was
-    FROM outbox.subscription s WHERE s.durable = q.name;
+    FROM outbox.subscription s WHERE s.durable = q.name AND s.inbox IS NULL;
     IF NOT outbox.owns_subscription(caller, q.role) THEN
         RAISE insufficient_privilege USING MESSAGE = format('queue "%s" belongs to another role', q.name),
             HINT = 'Use its role. If that was renamed, a superuser must repeat this call with the new name as role.';
@@ -201,15 +202,18 @@ LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     name text := (SELECT q.name FROM outbox.queue q WHERE q.id = queue);
 BEGIN
+    PERFORM outbox.lock_rebuild(queue);
     -- This waits for outbox.put_message().
     PERFORM FROM outbox.queue_room r WHERE r.queue = queue FOR UPDATE;
+    PERFORM outbox.drop_history(queue);
     IF EXISTS (SELECT FROM outbox.subscription s WHERE s.durable = name COLLATE "C" AND s.id <> ALL (own)) THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'cannot unsubscribe one partition of a queue',
-            HINT = 'Name the stream without the partition''s number.';
+            HINT = 'Name the queue''s live stream, without the partition''s number.';
     END IF;
     PERFORM outbox.check_queue_is_empty(queue) WHERE forget IS NOT TRUE;
     PERFORM outbox.empty_queue(queue);
     DELETE FROM outbox.queue_room r WHERE r.queue = queue;
+    DELETE FROM outbox.queue_rebuild r WHERE r.queue = queue;
     DELETE FROM outbox.queue q WHERE q.id = queue;
 END $$;
 COMMENT ON FUNCTION outbox.drop_queue IS 'part of outbox.unsubscribe(): removes a queue, but not its subscriptions';

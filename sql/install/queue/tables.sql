@@ -22,6 +22,16 @@ CREATE TABLE outbox.queue_room (
 ) WITH (fillfactor = 10, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_scale_factor = 0);
 COMMENT ON TABLE outbox.queue_room IS 'how many more messages a queue may store';
 
+-- While a queue reads its history, it has one more subscription. That is its only one with a value in "inbox".
+CREATE TABLE outbox.queue_rebuild (
+    queue     integer PRIMARY KEY,
+    held_at   timestamptz,  -- null: the queue is live
+    prefix    text,         -- of the subjects of its history; null: it has never had one
+    stored_at timestamptz,  -- when it had stored that history
+    failure   text          -- why it stays held without it
+);
+COMMENT ON TABLE outbox.queue_rebuild IS 'the queues that outbox.hold_queue() holds, or has held';
+
 -- order.sql explains the states of a row.
 -- The fill factor keeps a row's next version on its page, where an update does not write the body to the WAL again.
 -- Plans are often made while the table is empty, so no two indexes suit the same condition.

@@ -1,4 +1,4 @@
-# The exporter's optional queries on outside consumers, set up as docs/read-models.md says, and their two alerts.
+# The exporter's optional queries on outside consumers, set up as docs/monitoring.md says, and their two alerts.
 
 use strict;
 use warnings;
@@ -23,7 +23,7 @@ my $dir = PostgreSQL::Test::Utils::tempdir();
 my $port = PostgreSQL::Test::Cluster::get_free_port();
 
 use_node($node);
-sql(grep { /watched_consumers/ } map { $_->{text} } blocks('docs/read-models.md'));
+sql(grep { /watched_consumers/ } map { $_->{text} } blocks('docs/monitoring.md'));
 sql(q{CREATE ROLE watcher LOGIN IN ROLE pg_monitor; INSERT INTO watched_consumers VALUES ('OUTBOX', 'gone');
 	SELECT outbox.enqueue('order', i, 'placed', '{}') FROM generate_series(1, 7) i});
 wait_published($node, 'postgres') or die 'not published';

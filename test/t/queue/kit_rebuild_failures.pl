@@ -1,0 +1,7 @@
+# rebuild_failures.pl, on a managed database.
+use strict;
+use warnings;
+
+use OutboxQueue;
+
+run_with_kit('rebuild_failures.pl');

@@ -1,0 +1,103 @@
+# What a rebuild refuses, and what follows a history that is empty or incomplete.
+use strict;
+use warnings;
+
+use OutboxHealth;
+use OutboxQueue;
+use OutboxRebuild;
+use OutboxTest;
+use Test::More;
+
+my $nats = OutboxNats->start;
+my $node = queue_server(nats => $nats, extra => "max_worker_processes = 16\noutbox.retry_max_delay = 200ms");
+my $queue = q{'OUTBOX', 'totals'};
+
+sub rebuild_from { my ($stream) = @_; return step('rebuild_queue') =~ s/REBUILD/$stream/r =~ s/'rebuild'/'\L$stream'/r }
+
+sub is_refused
+{
+	my ($query, $code, $pattern, $name) = @_;
+
+	local $Test::Builder::Level = $Test::Builder::Level + 1;
+	return like(error_of("\\set VERBOSITY verbose\nSET ROLE on_call;\n$query"), qr/ERROR:  $code: .*$pattern/s, $name);
+}
+
+prepare_rebuilds($node);
+change_orders(2);
+sql(q{CREATE ROLE other; SELECT outbox.grant_consumer('other')});
+is_refused("SELECT outbox.hold_queue($queue)", 42704, 'no queue', 'an operator creates no queue without a role');
+app("SELECT outbox.subscribe_queue($queue, subject => 'outbox.order.>')");
+start_loop('handler');
+has_each_change(0, 'the queue works');
+
+is_refused("SELECT outbox.hold_queue($queue, role => 'on_call')", 42501, 'another role', 'an operator takes no queue');
+is_refused("SET ROLE other; $_", 42501, 'another role', 'nor may another consumer hold or rebuild it')
+  foreach "SELECT outbox.hold_queue($queue)", rebuild_from('EARLY');
+replay('EARLY');
+is_refused(rebuild_from('EARLY'), 55000, 'is not held', 'a queue must be held');
+
+on_call(step('hold_queue'));
+change_orders(1);
+is_refused(rebuild_from('EARLY'), 55000, 'ends before the hold', 'the replay must follow the hold');
+is_refused("SET ROLE app; SELECT outbox.rewind_subscription($queue, true)", 55000, 'is held', 'no rewind in a hold');
+is_refused(rebuild_from('OUTBOX'), 22023, 'its own stream', 'the live stream is no history');
+is_refused("SELECT outbox.rebuild_queue($queue, 'A', '*')", 22023, 'wildcards', 'a prefix has no wildcard');
+is_refused("SELECT outbox.rebuild_queue($queue, 'A', NULL)", 22004, 'null', 'and is not null');
+is_refused(rebuild_from('A') =~ s/BEGIN\K/ ISOLATION LEVEL REPEATABLE READ/r, 25000, 'isolation', 'no old snapshot');
+
+on_call(q{SELECT outbox.replay(target_stream => 'SLOW', target_prefix => 'slow', rate => 1)});
+is_refused(rebuild_from('SLOW'), 55000, 'not done yet', 'a replay that runs is refused');
+on_call(q{SELECT outbox.replay_cancel(batch_id) FROM outbox.replays WHERE target_stream = 'SLOW'});
+becomes(q{SELECT state = 'cancelled' FROM outbox.replays WHERE target_stream = 'SLOW'});
+is_refused(rebuild_from('SLOW'), 55000, 'is cancelled', 'and so is one that was cancelled');
+replay('NOTHING', q{aggregate_id => 'none'});
+is_refused(rebuild_from('NOTHING'), 55000, 'sent no event', 'or has sent nothing');
+is_refused(rebuild_from('NOTHING') =~ s/'nothing'/'other'/r, 55000, q{prefix 'nothing'}, 'or has another prefix');
+
+remedy('queue_rebuilding', run => 1) =~ /resume_subscription/ or die 'the remedy does not give up';
+has_each_change(0, 'to give up a hold loses and repeats nothing');
+
+# --- a history without a message for the queue, as another database may have replayed it
+on_call(step('hold_queue'));
+$nats->api('STREAM.CREATE.EMPTY', '{"name": "EMPTY", "subjects": ["empty.>"]}');
+on_call(rebuild_from('EMPTY'));
+reason('critical', 'rebuild_failed', 'stream EMPTY has no message for empty.outbox.order.>');
+
+# --- one that has lost its beginning, or a message in its middle
+my %damage = (TRIMMED => [ 'PURGE', '{"seq": 3}' ], HOLED => [ 'MSG.DELETE', '{"seq": 30}' ]);
+
+foreach my $stream (sort keys %damage)
+{
+	replay($stream);
+	$nats->api("STREAM.$damage{$stream}[0].$stream", $damage{$stream}[1]);
+	change_orders(1);
+	on_call(rebuild_from($stream));
+	reason('critical', 'rebuild_failed', "stream $stream has lost messages");
+	becomes('SELECT held > 0 FROM outbox.subscriptions');
+	is(sql('SELECT count(*) FROM seen JOIN orders USING (id, total)'), 0, 'the queue has not gone live');
+}
+like(remedy('rebuild_failed'), qr/Replay its events into a new stream. Then call outbox.rebuild_queue/, 'the remedy');
+replay('WHOLE');
+on_call(rebuild_from('WHOLE'));
+has_each_change(0, 'a new replay mends it');
+healthy('after the second try');
+
+# --- a stream that does not exist
+on_call(step('hold_queue'));
+on_call(rebuild_from('ABSENT'));
+reason('critical', 'subscription_stopped', 'ABSENT/totals');
+is_refused(q{SET ROLE app; SELECT outbox.unsubscribe('ABSENT', 'totals')}, 55000, 'live stream', 'its row stays');
+follow_remedy(remedy('queue_rebuilding'), qr/hold_queue/);
+reason('critical', 'rebuild_failed', 'cancelled');
+follow_remedy(remedy('rebuild_failed'), qr/resume_subscription/);
+has_each_change('total', 'the queue can go live without its history');
+healthy('after that');
+
+on_call(step('hold_queue') . rebuild_from('ABSENT'));
+stop_loop('handler');
+app("SELECT outbox.unsubscribe($queue)");
+is(sql(join(' UNION ALL ', map { "SELECT 1 FROM outbox.$_" } qw(subscription subscription_position queue_rebuild))),
+	'', 'unsubscribe() leaves nothing of a rebuild');
+
+check_no_crash($node);
+done_testing();
