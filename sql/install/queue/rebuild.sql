@@ -275,18 +275,18 @@ BEGIN
         LATERAL (VALUES
             (r.held_at IS NOT NULL AND h.id IS NULL AND r.failure IS NULL, 'queue_rebuilding',
              format('is held since %s, and waits for its history', date_trunc('second', r.held_at)),
-             'Replay its events, and then call outbox.rebuild_queue(). To give up instead, run '
+             'Replay its events, and then call rebuild_queue(). To give up instead, run '
              'SELECT outbox.resume_subscription(%L, %L);'),
             (h.id IS NOT NULL, 'queue_rebuilding', format('reads its history from stream %s', h.stream),
              'Keep its handlers running, and it goes live by itself. If that stream or its prefix is wrong, call '
-             'outbox.rebuild_queue() again. To cancel the rebuild, run SELECT outbox.hold_queue(%L, %L);'),
+             'rebuild_queue() again. To cancel the rebuild, run SELECT outbox.hold_queue(%L, %L);'),
             (r.held_at IS NULL AND EXISTS (
                  SELECT FROM outbox.queued_message m
                  WHERE m.subscription = r.queue AND m.due_at IS NOT NULL AND m.taken_at <= r.stored_at
                    AND m.stored_at <= r.stored_at),
              'queue_rebuilding', 'has not handled all of its history yet', NULL),
             (r.failure IS NOT NULL, 'rebuild_failed', 'lacks its history, and stays held: ' || r.failure,
-             'Replay its events into a new stream. Then call outbox.rebuild_queue() again, and empty the read model '
+             'Replay its events into a new stream. Then call rebuild_queue() again, and empty the read model '
              'in the same transaction. To go live without the history instead, run '
              'SELECT outbox.resume_subscription(%L, %L);')
         ) f (applies, reason, detail, remedy)

@@ -76,7 +76,7 @@ foreach my $stream (sort keys %damage)
 	becomes('SELECT held > 0 FROM outbox.subscriptions');
 	is(sql('SELECT count(*) FROM seen JOIN orders USING (id, total)'), 0, 'the queue has not gone live');
 }
-like(remedy('rebuild_failed'), qr/Replay its events into a new stream. Then call outbox.rebuild_queue/, 'the remedy');
+like(remedy('rebuild_failed'), qr/Replay its events into a new stream. Then call rebuild_queue/, 'the remedy');
 replay('WHOLE');
 on_call(rebuild_from('WHOLE'));
 has_each_change(0, 'a new replay mends it');
@@ -87,9 +87,9 @@ on_call(step('hold_queue'));
 on_call(rebuild_from('ABSENT'));
 reason('critical', 'subscription_stopped', 'ABSENT/totals');
 is_refused(q{SET ROLE app; SELECT outbox.unsubscribe('ABSENT', 'totals')}, 55000, 'live stream', 'its row stays');
-follow_remedy(remedy('queue_rebuilding'), qr/hold_queue/);
+remedy('queue_rebuilding', run => 1);
 reason('critical', 'rebuild_failed', 'cancelled');
-follow_remedy(remedy('rebuild_failed'), qr/resume_subscription/);
+remedy('rebuild_failed', run => 1);
 has_each_change('total', 'the queue can go live without its history');
 healthy('after that');
 
