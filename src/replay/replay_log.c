@@ -18,6 +18,7 @@
 #include "utils/fmgroids.h"
 #include "utils/memutils.h"
 #include "utils/snapmgr.h"
+#include "utils/wait_event.h"
 
 #include "log/ledger_lookup.h"
 #include "log/log.h"
@@ -25,6 +26,8 @@
 #include "log/ring.h"
 #include "replay/replay_sources.h"
 #include "runtime/children.h"
+#include "runtime/relays.h"
+#include "runtime/worker.h"
 
 /* Rows that a transaction looks at, whether they match or not: some milliseconds. */
 #define BATCH 2000
@@ -34,6 +37,12 @@
 
 /* To begin the scans again costs about as much as to read so many rows. */
 #define WORTH_A_LEAP 100
+
+/* The aggregates of unpublished events are remembered in a bitmap of this size. */
+#define PASSED_BITS (1 << 20)
+
+/* The run asks again at once after OUTBOX_SOURCE_LATER, so the wait for a relay needs a pause here. */
+#define PAUSE_MS 5
 
 typedef struct LogSource
 {
@@ -49,6 +58,10 @@ typedef struct LogSource
 	uint64		agg_hash;		/* of that one */
 	int64		behind;			/* done with up to this position */
 	int64		limit;			/* no row with a higher position is looked at yet */
+	int claim_index; /* the entries of OutboxRelays.claimed before this one have been waited for */
+	uint64 claim; /* what that one held at the first look; 0: not looked at */
+	TimestampTz began_at; /* when the first row was read */
+	bits8 *passed; /* the aggregates of the unpublished events so far; NULL in a verify, which sends what it has found */
 	MemoryContext memory;		/* of the source */
 	MemoryContext row_memory;
 
@@ -114,6 +127,47 @@ is_published(LogSource *source, int64 position)
 	return outbox_ledger_settled_at(source->ledger, position) != DT_NOEND;
 }
 
+/*
+ * Whether the row where the scan stands is published, and may be sent. An event that the scan has passed can be published
+ * later, and then its successors too. Those must be left out, or they would come without it. If two aggregates share
+ * a bit, that only leaves out more of what was published after the replay began.
+ */
+static bool
+may_be_sent(LogSource *source, const OutboxLogScan *scan)
+{
+	bool published = is_published(source, source->behind);
+	bool isnull;
+	uint64 bit;
+
+	if (source->passed == NULL)
+		return published;
+	bit = outbox_log_hash(DatumGetInt64(heap_getattr(scan->tuple, LOG_AGG_KEY, scan->desc, &isnull))) % PASSED_BITS;
+	if (!published)
+		source->passed[bit / 8] |= 1 << bit % 8;
+	else if (source->passed[bit / 8] & 1 << bit % 8)
+		return outbox_ledger_settled_at(source->ledger, source->behind) <= source->began_at;
+	return published;
+}
+
+/* The stream may have had an event before the replay was requested, although its relay has not recorded that yet. */
+static bool
+awaits_relays(LogSource *source)
+{
+	for (; source->claim_index < OUTBOX_CLAIMS; source->claim_index++)
+	{
+		uint64 claim = pg_atomic_read_u64(&source->database->relays->claimed[source->claim_index]);
+		int64 position = outbox_claim_position(claim);
+
+		if (position > source->behind && position <= source->filter.to_position && (source->claim == 0 || source->claim == claim))
+		{
+			source->claim = claim;
+			return true;
+		}
+		source->claim = 0;
+	}
+	return false;
+}
+
 /* ---------------------------------------------------------- transactions */
 
 /*
@@ -166,6 +220,8 @@ begin(LogSource *source)
 	uint32		children = outbox_ring_lock(source->database, catalog, source->behind + 1, source->behind + 1, &missing);
 
 	PushActiveSnapshot(GetTransactionSnapshot());
+	if (source->began_at == 0)
+		source->began_at = GetCurrentTimestamp();
 	require_nothing_removed(source);
 	source->ledger = outbox_ledger_bucket_create(CurrentMemoryContext);
 	source->scan_memory = CurrentMemoryContext;
@@ -225,7 +281,7 @@ is_wanted(LogSource *source, OutboxLogRow *row, Datum *payload)
 	const OutboxLogScan *scan = source->merge.at;
 
 	source->behind = outbox_log_scan_position(scan);
-	if (!is_published(source, source->behind))
+	if (!may_be_sent(source, scan))
 		return false;
 	if (row == NULL)
 		return true;
@@ -245,6 +301,11 @@ next(OutboxReplaySource *base, OutboxRow *row)
 	OutboxLogRow found;
 	Datum		payload;
 
+	if (source->passed != NULL && awaits_relays(source))
+	{
+		outbox_worker_pause(PAUSE_MS, PG_WAIT_EXTENSION);
+		return OUTBOX_SOURCE_LATER;
+	}
 	while (result == OUTBOX_SOURCE_LATER && advance(source))
 	{
 		if (!is_wanted(source, &found, &payload))
@@ -371,6 +432,7 @@ outbox_replay_log_open(const OutboxReplayJob *job, OutboxDatabase *database, con
 	source->database = database;
 	source->batch_id = job->batch_id;
 	source->checked_moves = -1;
+	source->passed = outbox_replay_is_log(job) ? palloc0(PASSED_BITS / 8) : NULL;
 	source->envelope = envelope;
 	outbox_replay_filter_of(job, &source->filter);
 	source->filtered = job->subject != NULL || job->event_type != NULL || job->aggregate_type != NULL ||
