@@ -193,6 +193,7 @@ my @calls = (
 	q{SELECT outbox.snooze_message('queue', md5('1')::uuid, 1, '0')},
 	q{SELECT outbox.take_many('queue', ARRAY[md5('2')::uuid])},
 	q{SELECT outbox.enqueued_positions()},
+	q{SELECT outbox.hold_queue('OUTBOX', 'queue')}, q{SELECT outbox.rebuild_queue('OUTBOX', 'queue', 'OLD', 'old')},
 	q{SELECT outbox.erase_received('t', '2')}, q{SELECT outbox.unsubscribe('OUTBOX', 'queue')},
 	q{SELECT events FROM outbox.replay(aggregate_type => 'north', aggregate_id => '1', subject => 'outbox.>', from_time => 'yesterday')},
 	q{SELECT outbox.replay_cancel(batch_id) FROM outbox.replay(target_stream => 'OUTBOX')},

@@ -231,7 +231,7 @@ my %elsewhere = ('docs/wire-format.md' => 'manual/wire_format', 'docs/capture.md
 	'docs/migrating.md' => 'enqueue/adopt_recipes', 'docs/recovery.md' => 'manual/runbook_streams',
 	'docs/lifecycle.md' => 'manual/uninstalling',
 	'docs/managed.md' => 'manual/managed', 'docs/tutorial.md' => 'manual/tutorial',
-	'docs/read-models.md' => 'manual/read_models');
+	'docs/read-models.md' => 'queue/rebuilding');
 like(slurp_file("$root/test/t/$elsewhere{$_}.pl"), qr/\Q$_\E/, "$_ is tested by t/$elsewhere{$_}.pl") foreach sort keys %elsewhere;
 my %only = map { $_ => 1 } @ARGV;
 foreach my $page (grep { m{^(README\.md|docs/(?!reference))} && !$elsewhere{$_} && (!%only || $only{$_}) } @pages)

@@ -1,4 +1,5 @@
-# The tasks of docs/read-models.md, each as it stands there, with the recommended subjects.
+# The tasks of docs/read-models.md for a subscription, each as the manual has it, with the recommended subjects.
+# queue/rebuilding.pl runs those for a queue.
 
 use strict;
 use warnings;
@@ -11,14 +12,15 @@ use Test::More;
 my ($template) = page_text('docs/subjects.md') =~ /SET (outbox\.subject_template = '[^']+')/;
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => "$template\noutbox.retry_max_delay = 200ms");
-my @blocks = map { $_->{text} } blocks('docs/read-models.md');
+my @blocks = map { $_->{text} } map { blocks("docs/$_.md") } qw(read-models reference/subscriptions monitoring);
 # caught_up.pl tests the margin for stalls.
-my $caught_up = splice(@blocks, 2, 1) =~ s/interval '\d+ s'/interval '2 s'/r;
+my $caught_up = block('caught_up') =~ s/interval '\d+ s'/interval '2 s'/r;
 my ($filter) = page_text('docs/read-models.md') =~ /Read it with `(WHERE [^`]+)`/ or die 'no way to read it';
 my $orders = 0;
 use_node($node);
 
-sub next_block { return sql(shift @blocks) }
+sub block { my ($text) = @_; return (grep { index($_, $text) >= 0 } @blocks)[0] // die "no block has $text" }
+sub run_block { my ($text) = @_; return sql(block($text)) }
 sub becomes { return wait_for_query($node, 'postgres', $_[0]) }
 
 sub change_orders
@@ -60,7 +62,7 @@ sub parked { my ($n) = @_; return becomes("SELECT count(*) = $n FROM outbox.own_
 sql(q{CREATE TABLE orders (id int PRIMARY KEY, total numeric); SELECT outbox.capture('orders', 'order');
 	INSERT INTO orders VALUES (42, 99.50)});
 change_orders();
-next_block();
+run_block($_) foreach 'CREATE TABLE order_totals', 'FUNCTION keep_total';
 is_right('a new consumer begins with the oldest message');
 
 # Three orders fail. One is corrected and one is deleted before their messages are retried.
@@ -75,8 +77,8 @@ parked(0);
 is_right('retried messages overwrite no newer row, and bring back no deleted one');
 
 spoil();
-my $rewind = $blocks[0];
-next_block();
+my $rewind = block('partial => true') =~ s/, partial => true//r;
+sql($rewind);
 change_orders();
 is_right('a rewind rebuilds the read model');
 
@@ -84,9 +86,9 @@ spoil();
 $nats->api('STREAM.PURGE.OUTBOX', '{"keep": 10}');
 ok(wait_until(60, sub { error_of($rewind =~ s/COMMIT/ROLLBACK/r) =~ /backfill or a replay/ }),
 	'it refuses a stream that has lost its beginning');
-next_block();
+run_block('partial => true');
 catch_up('OUTBOX');
-next_block();
+run_block('outbox.backfill');
 change_orders();
 is_right('a backfill rebuilds it then');
 
@@ -99,26 +101,26 @@ ok(becomes(qq{SELECT '101' IN (SELECT id FROM order_totals $filter EXCEPT SELECT
 	'a replay of such an event brings back a deleted row');
 
 $nats->api('STREAM.PURGE.OUTBOX', '{"keep": 10}');
-next_block();
+run_block(q{pause_subscription('OUTBOX', 'totals')});
 change_orders();
-next_block();
+run_block('outbox.replay(');
 becomes(q{SELECT bool_and(state = 'done') FROM outbox.replays}) or die 'the replay is not done';
 change_orders();
-next_block();
+run_block(q{subscribe('REBUILD'});
 catch_up('REBUILD');
-next_block();
+run_block(q{unsubscribe('REBUILD'});
 $nats->tool('delete', 'REBUILD');
 change_orders();
 is_right('and so does a replay');
 
 my $id = sql('SELECT event_id FROM outbox.events WHERE position = 1');
-my ($trace, $rows) = splice(@blocks, 0, 2);
+my ($trace, $rows) = map { block($_) } 'outbox.trace(', 'accepted by';
 is(sql($trace =~ s/'.*'/'$id'/r) . "\n", $rows =~ s/ +\| /|/gr, 'an event is found, with the rows of the page');
 
 $nats->api('CONSUMER.DURABLE.CREATE.OUTBOX.billing',
 	'{"stream_name": "OUTBOX", "config": {"durable_name": "billing", "ack_policy": "explicit"}}');
 my $messages = $nats->info('OUTBOX')->{messages};
-like(next_block(), qr/^billing\|$messages\|0\|$/m, 'a dead consumer has a backlog and no activity');
+like(run_block(q{SELECT durable, backlog}), qr/^billing\|$messages\|0\|$/m, 'a dead consumer has a backlog and no activity');
 
 # The stream loses two messages that the subscription has not read, and the repair sends them after newer ones.
 sql(q{SELECT outbox.pause_subscription('OUTBOX', 'totals')});
@@ -149,6 +151,5 @@ ok(parked(1), 'with one, a line that overtakes its order is parked');
 sql(q{ALTER TABLE line_copies DROP CONSTRAINT of_order; SELECT outbox.retry_parked('OUTBOX', 'lines')});
 ok(becomes('SELECT count(*) = 1 FROM line_copies'), 'without it, the line is copied');
 
-is(scalar(@blocks), 1, 'only the alerts are left, for t/monitor/consumer_alerts.pl');
 check_no_crash($node);
 done_testing();

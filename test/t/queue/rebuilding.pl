@@ -2,6 +2,7 @@
 use strict;
 use warnings;
 
+use OutboxDocs;
 use OutboxHealth;
 use OutboxQueue;
 use OutboxRebuild;
@@ -110,5 +111,6 @@ becomes('SELECT count(*) = 20 FROM order_totals');
 is_right('a partial rewind and a backfill rebuild it too');
 
 stop_loop('handler');
+is(scalar(() = blocks('docs/read-models.md')), 8, 'the page has no block that this file leaves out');
 check_no_crash($node);
 done_testing();
