@@ -4454,7 +4454,8 @@ BEGIN
                    'If another database has done that, use a stream into which this one has not replayed.';
     END IF;
 END $$;
-COMMENT ON FUNCTION outbox.check_history IS 'part of outbox.rebuild_queue(): refuses a replay that is known to be unfit';
+COMMENT ON FUNCTION outbox.check_history IS
+'part of outbox.rebuild_queue(): refuses a replay that is known to be unfit';
 CREATE FUNCTION outbox.history_filter(queue text, prefix text) RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT $2 || '.' || string_agg(merged.token, '.' ORDER BY merged.place)
@@ -4493,7 +4494,8 @@ BEGIN
         SELECT FROM outbox.subscription s
         WHERE s.durable = live.durable AND target_stream COLLATE "C" IN (s.stream, s.route))
     THEN
-        RAISE invalid_parameter_value USING MESSAGE = 'the history needs its own stream, and a prefix without wildcards',
+        RAISE invalid_parameter_value
+            USING MESSAGE = 'the history needs its own stream, and a prefix without wildcards',
             HINT = 'Pass the target_stream and target_prefix of the replay.';
     END IF;
     PERFORM outbox.check_history(live, held_at, target_stream, target_prefix);
@@ -4529,7 +4531,8 @@ COMMENT ON FUNCTION outbox.as_live_messages IS
 CREATE FUNCTION outbox.go_live(queue integer) RETURNS void
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
     UPDATE outbox.queue_rebuild r SET held_at = NULL, failure = NULL WHERE r.queue = $1;
-    UPDATE outbox.subscription s SET revision = s.revision + 1 FROM outbox.queue q WHERE q.id = $1 AND s.durable = q.name;
+    UPDATE outbox.subscription s SET revision = s.revision + 1
+    FROM outbox.queue q WHERE q.id = $1 AND s.durable = q.name;
     SELECT outbox.tell_consumers(true);
 $$;
 COMMENT ON FUNCTION outbox.go_live IS 'ends the hold of a queue';

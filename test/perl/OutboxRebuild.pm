@@ -18,7 +18,7 @@ use OutboxTest;
 use Test::More;
 
 our @EXPORT = qw(prepare_rebuilds step on_call becomes change_orders start_loop stop_loop replay has_each_change
-  no_longer_rebuilds);
+  rebuild_from no_longer_rebuilds);
 
 my $node;
 
@@ -122,12 +122,18 @@ sub stop_loop
 	return;
 }
 
+sub _for_stream { my ($text, $stream) = @_; return $text =~ s/REBUILD/$stream/r =~ s/'rebuild'/'\L$stream'/r }
+
+# Returns the page's transaction that rebuilds the queue from this stream.
+sub rebuild_from { my ($stream) = @_; return _for_stream(step('rebuild_queue'), $stream) }
+
 # Runs the page's replay into this stream, with any further arguments, and waits until it is done.
 sub replay
 {
 	my ($stream, $arguments) = @_;
+	my $call = _for_stream(step('outbox.replay('), $stream);
 
-	on_call(step('outbox.replay(') =~ s/REBUILD/$stream/r =~ s/'rebuild'/join(', ', "'\L$stream'", $arguments \/\/ ())/er);
+	on_call($arguments ? $call =~ s/\);/, $arguments);/r : $call);
 	return becomes(qq{SELECT state = 'done' FROM outbox.replays ORDER BY requested_at DESC LIMIT 1});
 }
 

@@ -120,7 +120,8 @@ is(sql($trace =~ s/'.*'/'$id'/r) . "\n", $rows =~ s/ +\| /|/gr, 'an event is fou
 $nats->api('CONSUMER.DURABLE.CREATE.OUTBOX.billing',
 	'{"stream_name": "OUTBOX", "config": {"durable_name": "billing", "ack_policy": "explicit"}}');
 my $messages = $nats->info('OUTBOX')->{messages};
-like(run_block(q{SELECT durable, backlog}), qr/^billing\|$messages\|0\|$/m, 'a dead consumer has a backlog and no activity');
+like(run_block(q{SELECT durable, backlog}), qr/^billing\|$messages\|0\|$/m,
+	'a dead consumer has a backlog and no activity');
 
 # The stream loses two messages that the subscription has not read, and the repair sends them after newer ones.
 sql(q{SELECT outbox.pause_subscription('OUTBOX', 'totals')});

@@ -12,8 +12,6 @@ my $nats = OutboxNats->start;
 my $node = queue_server(nats => $nats, extra => "max_worker_processes = 16\noutbox.retry_max_delay = 200ms");
 my $queue = q{'OUTBOX', 'totals'};
 
-sub rebuild_from { my ($stream) = @_; return step('rebuild_queue') =~ s/REBUILD/$stream/r =~ s/'rebuild'/'\L$stream'/r }
-
 sub is_refused
 {
 	my ($query, $code, $pattern, $name) = @_;

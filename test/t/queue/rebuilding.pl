@@ -14,8 +14,6 @@ my $node = queue_server(nats => $nats, extra => "max_worker_processes = 16\noutb
 my $queue = q{'OUTBOX', 'totals'};
 my $start = "SELECT outbox.subscribe_queue($queue, subject => 'outbox.order.>', partitions => 1, max_attempts => 25)";
 
-sub rebuild { my ($stream) = @_; return on_call(step('rebuild_queue') =~ s/REBUILD/$stream/r =~ s/'rebuild'/'\L$stream'/r) }
-
 sub is_right
 {
 	my ($name) = @_;
@@ -36,7 +34,7 @@ reason('warning', 'queue_rebuilding', 'queue OUTBOX/totals is held since');
 becomes('SELECT held > 0 FROM outbox.subscriptions');
 is(sql('SELECT count(*) FROM outbox.queued_message'), 0, 'a held queue stores nothing');
 replay('REBUILD');
-rebuild('REBUILD');
+on_call(rebuild_from('REBUILD'));
 reason('warning', 'queue_rebuilding', 'has not handled all of its history');
 is(sql('SELECT stream FROM outbox.subscriptions'), 'OUTBOX', 'the subscription of the history goes by itself');
 start_loop('handler');
@@ -55,7 +53,7 @@ on_call(step('hold_queue'));
 replay('SECOND');
 stop_loop('handler');
 app("SELECT outbox.subscribe_queue($queue, max_waiting => 50)");
-rebuild('SECOND');
+on_call(rebuild_from('SECOND'));
 stored(50) or die 'the history does not arrive';
 reason('warning', 'queue_rebuilding', 'reads its history from stream SECOND');
 
@@ -94,7 +92,7 @@ on_call(step('hold_queue'));
 is(on_call("SELECT outbox.resume_subscription($queue)"), 't', 'a resume ends a pause');
 reason('warning', 'queue_rebuilding', 'is held since');
 replay('THIRD', "from_time => '$kept_from'");
-rebuild('THIRD');
+on_call(rebuild_from('THIRD'));
 has_each_change(1001, 'events from before the history do not follow it');
 
 # --- from the table

@@ -14,12 +14,7 @@ my $queue = q{'ORDERS', 'totals'};
 
 sub on_relay { my ($query) = @_; return relay_node()->safe_psql('postgres', $query) }
 
-sub rebuild_from
-{
-	my ($stream) = @_;
-
-	return step('rebuild_queue') =~ s/OUTBOX/ORDERS/r =~ s/REBUILD/$stream/r =~ s/'rebuild'/'\L$stream'/r;
-}
+sub rebuild_orders { my ($stream) = @_; return rebuild_from($stream) =~ s/OUTBOX/ORDERS/r }
 
 sub replay_all
 {
@@ -38,11 +33,11 @@ change_orders(3);
 
 on_call("SELECT outbox.hold_queue($queue, role => 'app')");
 replay_all('ALL');
-like(error_of(rebuild_from('ALL')), qr/events of all routes/, 'without any filter, other routes would get in');
+like(error_of(rebuild_orders('ALL')), qr/events of all routes/, 'without any filter, other routes would get in');
 
 start_loop($_) foreach qw(writer handler);
 on_call("SELECT outbox.hold_queue($queue, subject => 'orders.{partition}.>')");
-on_call(rebuild_from('ALL'));
+on_call(rebuild_orders('ALL'));
 no_longer_rebuilds();
 stop_loop('writer');
 has_each_change(0, 'each event of both partitions comes once and in order, and none of another route');
@@ -55,7 +50,7 @@ wait_until(30, sub { on_relay('SHOW outbox.envelope') eq 'bare' });
 on_call("SELECT outbox.hold_queue($queue)");
 replay_all('BARE');
 change_orders(1);
-on_call(rebuild_from('BARE'));
+on_call(rebuild_orders('BARE'));
 stored(sql('SELECT sum(total) FROM orders')) or die 'the history does not arrive';
 ok(never_within(3, sub { sql(q{SELECT count(*) FROM outbox.subscriptions WHERE stream = 'BARE'}) == 0 }),
 	'with bare events, the queue stays held while the history is stored');
