@@ -67,11 +67,15 @@ put(qw(r/1 r/2 r/3));
 app(q{SELECT FROM outbox.receive_many('billing', lease => '1 hour')});
 give_back("w/$_", 1, 'NULL') foreach 1, 2;
 
+app(q{SELECT outbox.hold_queue('OUTBOX', 'billing')});
+
 my $dump = PostgreSQL::Test::Utils::tempdir() . '/dump';
 $node->command_ok([ 'pg_dump', '-Fc', '-f', $dump, 'postgres' ], 'a dump');
 sql('CREATE DATABASE copy');
 $node->command_ok([ 'pg_restore', '--exit-on-error', '-j', '2', '-d', 'copy', $dump ], 'is restored');
+app(q{SELECT outbox.resume_subscription('OUTBOX', 'billing')});
 use_node($node, 'copy');
+is(app(q{SELECT outbox.resume_subscription('OUTBOX', 'billing')}), 't', 'with the hold of a queue');
 is(receive(), '', 'a copy gives its handlers nothing');
 like(error_of(q{SELECT outbox.put_message('billing', 'order', 'w', '3', '{}')}), qr/WARNING: .*not armed/,
 	'put_message() says so');

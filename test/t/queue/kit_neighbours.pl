@@ -145,9 +145,12 @@ like(sql($move =~ s/^.*source_move_events.*\n//mr =~ s/COMMIT;/SELECT durable FR
 	qr/^billing$/m, 'without the step for the events, the move still takes the queues along');
 my $migration = q{SELECT outbox.subscribe_queue('OUTBOX', 'billing', 'app')};
 source_sql($node, 'owner', $migration);
+sql(q{SELECT outbox.hold_queue('OUTBOX', 'billing')});
 my ($grant) = error_of("TRUNCATE effects; $move") =~ /WARNING: [^\n]*manage all queues.*?(GRANT [^;]*)/s;
 sql($grant // '');
 is(error_of("SET ROLE owner; $migration"), '', "after the hint of the move, the owner's migration runs again");
+has_reason('warning', 'queue_rebuilding');
+is(sql(q{SELECT outbox.resume_subscription('OUTBOX', 'billing')}), 't', 'a hold outlasts the move');
 enqueue(qw(b/3 d/1));
 ok(wait_until(60, sub { drain() =~ m{^(?=.*d/1)(?=.*b/1.*b/2.*b/3)(\S+ ?){4}$} }),
 	'the extension goes on with the stored messages, and at the same position')
