@@ -82,7 +82,8 @@ is_right('and its read model equals the table');
 # --- a queue that is far behind, in a stream that reaches further back than the replay
 on_call("SELECT outbox.pause_subscription($queue)");
 change_orders(2);
-sql('UPDATE orders SET total = 1000');
+# A sidecar dates an event when it reads it.
+sql(q{UPDATE orders SET total = 1000; SELECT outbox.flush('60 s')});
 
 my $kept_from = sql('SELECT clock_timestamp()');
 
