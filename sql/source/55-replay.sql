@@ -210,8 +210,10 @@ BEGIN
     RETURN coalesce((SELECT to_jsonb(h) FROM outbox.source_horizon h ORDER BY h.up_to DESC LIMIT 1), '{}')
         || jsonb_build_object('by_aggregate', filter->'aggregate_id' IS NOT NULL
                               AND (SELECT count(*) FROM outbox.source_aggregate_numbers(filter, large)) < large)
-        || jsonb_build_object('has_pending', filter->'from_time' IS NOT NULL AND outbox.source_has_pending(
-                                  (filter->>'from_time')::timestamptz, (filter->>'to_time')::timestamptz));
+        || jsonb_build_object('has_pending', (
+               SELECT outbox.source_has_pending((filter->>'from_time')::timestamptz,
+                                                least((filter->>'to_time')::timestamptz, q.requested_at))
+               FROM outbox.source_request q WHERE q.request_id = (filter->>'batch_id')::uuid));
 END $$;
 COMMENT ON FUNCTION outbox.source_replay_plan IS
 'part of outbox.source_read(): the horizon, whether a replay should use the index of the aggregates, and whether

@@ -86,24 +86,36 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.take_over_replays IS 'for the bridge''s worker: goes on with the replays of the source';
 
+-- A stream may have an event that the source takes for pending, as after a crash, and the replay would pass over it.
+-- During a pause of all events, only a past range waits. Any other replay would grow by all that is enqueued meanwhile.
+CREATE FUNCTION outbox.settled_horizon(job outbox.replay_job, OUT horizon jsonb)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    job.takeover_from_time := job.from_time;
+    SELECT outbox.ask_source(r.conninfo, (r.request || jsonb_build_object('batch_id', job.batch_id))::text) INTO horizon
+    FROM outbox.takeover_request(job, 'horizon', 0) r;
+    IF horizon @> '{"has_pending": true}' AND (job.to_time < job.requested_at OR NOT EXISTS (
+        SELECT FROM outbox.pauses p WHERE p.aggregate_type IS NULL AND p.subject IS NULL))
+    THEN
+        RAISE object_in_use USING MESSAGE = 'the replay waits until the events of its range are published';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.settled_horizon IS
+'what the source can replay; an error while it lacks the outcomes of events from before the request';
+
 -- The log knows when it has read an event, which can be hours after that was enqueued. So a request with an end in
 -- the past takes all its events from the source, and none from the log. The result is null if the source lacks some.
-CREATE FUNCTION outbox.plan_from_source(job outbox.replay_job) RETURNS outbox.replay_job
+CREATE FUNCTION outbox.plan_from_source(job outbox.replay_job, horizon jsonb) RETURNS outbox.replay_job
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     asked CONSTANT outbox.replay_job := job;
-    horizon jsonb;
 BEGIN
-    job.takeover_from_time := job.from_time;
-    SELECT outbox.ask_source(r.conninfo, r.request::text) INTO horizon
-    FROM outbox.takeover_request(job, 'horizon', 0) r;
     IF (horizon->>'up_to')::timestamptz >= job.from_time THEN
         RETURN NULL;
-    ELSIF horizon @> '{"has_pending": true}' THEN
-        RAISE object_in_use USING MESSAGE = 'the replay waits until the events of its range are published';
     END IF;
     PERFORM outbox.report_rewind(b.rewound_at, false) FROM outbox.bridge_source b WHERE b.rewound_at >= job.from_time;
     job.to_position := 0;
+    job.takeover_from_time := job.from_time;
     job.takeover_position := pg_sequence_last_value('outbox.position');
     job.takeover_by_aggregate := horizon @> '{"by_aggregate": true}';
     PERFORM outbox.report_overtaking(outbox.overtaking_position(job, false), false,
@@ -122,6 +134,7 @@ DECLARE
     job outbox.replay_job := (SELECT j FROM outbox.replay_job j WHERE j.batch_id = batch_id);
     has_positions boolean := job.to_position < 9223372036854775807 OR job.from_position <> 1
                              OR job.has_start AND job.from_time = '-infinity';
+    horizon jsonb;
     detail text;
     hint text;
 BEGIN
@@ -137,11 +150,15 @@ BEGIN
     END IF;
     BEGIN
         PERFORM outbox.check_replay(job, 0);
+        horizon := outbox.settled_horizon(job);
         job := coalesce(
-            CASE WHEN job.to_time < job.requested_at AND NOT has_positions THEN outbox.plan_from_source(job) END,
+            CASE WHEN job.to_time < job.requested_at AND NOT has_positions
+                 THEN outbox.plan_from_source(job, horizon) END,
             outbox.plan_replay(job, has_positions, only_warn => false));
     EXCEPTION WHEN object_in_use OR connection_exception THEN
-        UPDATE outbox.replay_job j SET last_error = SQLERRM, updated_at = clock_timestamp() WHERE j.batch_id = batch_id;
+        -- Under traffic, a short wait is normal, and outbox.health() warns of any job that has an error.
+        UPDATE outbox.replay_job j SET last_error = SQLERRM, updated_at = clock_timestamp()
+        WHERE j.batch_id = batch_id AND j.started_at < clock_timestamp() - interval '2.5 s';
         RETURN;
     WHEN no_data_found OR object_not_in_prerequisite_state THEN
         GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL, hint = PG_EXCEPTION_HINT;

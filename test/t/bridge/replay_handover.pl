@@ -168,6 +168,22 @@ outcome('resume()');
 wait_finished($source);
 is_whole($unplanned, 'UNPLANNED', [ $nats->dump('OUTBOX', 'outbox.order.1.unsent') ], 'and a successor plans it');
 
+$before = on_call('SELECT now()');
+$nats->freeze;
+put($source, 1, 'in_doubt');
+my $open_end = ask("replay(from_time => '$before', target_stream => 'DOUBT', target_prefix => 'doubt')");
+ok(wait_on_call("SELECT last_error ~ 'waits until' FROM outbox.replays WHERE batch_id = '$open_end'"),
+	'a replay without an end waits for an event that the stream may have');
+$active->stop('immediate');
+end_lease($source);
+undef $active;
+$nats->thaw;
+replace_by($third);
+wait_finished($source);
+outcome_of($open_end);
+is(join(' ', map { attribute($_, 'type') } $nats->dump('DOUBT')), 'in_doubt',
+	'and has it, although its sidecar crashes');
+
 # ------------------------------------------------------- replays that cannot go on
 
 like(outcome_of($query), qr/^stopped\|\|.*only the sidecar that began it/, 'it cannot go on with a query');
