@@ -186,7 +186,7 @@ COMMENT ON FUNCTION outbox.source_next_blocks IS
 'part of outbox.source_read(): narrows the positions that a replay has left to those that one call covers';
 
 -- It leaves out the events that wait for an operator or for their time, as any replay does.
-CREATE OR REPLACE FUNCTION outbox.source_has_pending(from_time timestamptz, to_time timestamptz) RETURNS boolean
+CREATE OR REPLACE FUNCTION outbox.source_has_pending(filter jsonb, requested_at timestamptz) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN EXISTS (
@@ -194,7 +194,9 @@ BEGIN
             SELECT e.aggregate_type, e.aggregate_id, e.created_at, e.not_before FROM outbox.source_event e
             WHERE e.n = ANY (ARRAY(SELECT outbox.pending_positions(10000))))
         SELECT p.aggregate_type, p.aggregate_id FROM pending p
-        WHERE p.created_at BETWEEN from_time AND to_time
+        WHERE p.created_at BETWEEN (filter->>'from_time')::timestamptz
+                               AND least((filter->>'to_time')::timestamptz, requested_at)
+          AND (convert_to(p.aggregate_type, 'UTF8') = decode(filter->>'aggregate_type', 'hex')) IS NOT FALSE
           AND p.aggregate_type NOT IN (SELECT s.aggregate_type FROM outbox.pauses s WHERE s.aggregate_type IS NOT NULL)
         EXCEPT SELECT p.aggregate_type, p.aggregate_id FROM pending p WHERE p.not_before > clock_timestamp()
         EXCEPT SELECT d.aggregate_type, d.aggregate_id FROM outbox.dead_letters d WHERE d.state <> 'skipped');
@@ -211,8 +213,7 @@ BEGIN
         || jsonb_build_object('by_aggregate', filter->'aggregate_id' IS NOT NULL
                               AND (SELECT count(*) FROM outbox.source_aggregate_numbers(filter, large)) < large)
         || jsonb_build_object('has_pending', (
-               SELECT outbox.source_has_pending((filter->>'from_time')::timestamptz,
-                                                least((filter->>'to_time')::timestamptz, q.requested_at))
+               SELECT outbox.source_has_pending(filter, q.requested_at)
                FROM outbox.source_request q WHERE q.request_id = (filter->>'batch_id')::uuid));
 END $$;
 COMMENT ON FUNCTION outbox.source_replay_plan IS

@@ -124,8 +124,14 @@ sub stop_loop
 
 sub _for_stream { my ($text, $stream) = @_; return $text =~ s/REBUILD/$stream/r =~ s/'rebuild'/'\L$stream'/r }
 
-# Returns the page's transaction that rebuilds the queue from this stream.
-sub rebuild_from { my ($stream) = @_; return _for_stream(step('rebuild_queue'), $stream) }
+# Returns the page's transaction that rebuilds the queue from this stream, with any further arguments.
+sub rebuild_from
+{
+	my ($stream, $arguments) = @_;
+	my $transaction = _for_stream(step('rebuild_queue'), $stream);
+
+	return $arguments ? $transaction =~ s/\);/, $arguments);/r : $transaction;
+}
 
 # Runs the page's replay into this stream, with any further arguments, and waits until it is done.
 sub replay

@@ -1,5 +1,5 @@
 -- ------------------------------------------------- history, and then live
--- src/consume/README.md explains the stages. The kit borrows all but the two calls at the end.
+-- src/consume/README.md explains the stages. The kit borrows all but the four functions at the end.
 
 CREATE FUNCTION outbox.rebuild_stage(s outbox.subscription) RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -50,6 +50,14 @@ BEGIN
         RAISE undefined_object USING MESSAGE = format('there is no queue "%s"', durable),
             HINT = 'To create it, pass the role of its handlers.';
     END IF;
+    IF max_attempts <> q.max_attempts OR max_waiting <> q.max_waiting OR EXISTS (
+        SELECT FROM outbox.subscription s
+        WHERE s.durable = q.name AND s.inbox IS NULL
+          AND s.subject <> coalesce(outbox.partition_filter(subject, s.route, s.stream), subject))
+    THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('queue "%s" exists with other options', durable),
+            HINT = 'Leave them out, or let its role change them with outbox.subscribe_queue().';
+    END IF;
     -- An operator may hold the queues of all roles, but must not give an existing one to another role.
     IF has_function_privilege(caller, 'outbox.managed_subscriptions(oid, text, text)', 'EXECUTE')
         AND owner = coalesce(q.role, owner)
@@ -72,16 +80,37 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.hold_queue_for IS 'what outbox.hold_queue() does, for a caller whose rights it checks';
 
+-- Only the publisher's sidecar knows each subject, so a filter must show that it is no narrower than the queue's.
+CREATE FUNCTION outbox.replay_covers(live outbox.subscription, subject text, aggregate_type text) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT ($2 IS NULL OR $2 = $1.subject OR $2 LIKE '%>' AND $1.subject ^@ rtrim($2, '>')
+            OR $1.subject IN ('', '>') AND $2 ~ '^[^.]*[.]>$')
+       AND ($3 IS NULL OR $3 = ANY (string_to_array($1.subject, '.'))
+            OR ARRAY[$3] = ARRAY(SELECT r.aggregate_type::text COLLATE "default" FROM outbox.routing r
+                                 WHERE r.stream = coalesce($1.route, $1.stream) COLLATE "default"))
+$$;
+COMMENT ON FUNCTION outbox.replay_covers IS 'whether the filters of a replay let all events of a queue through';
+
 -- The publisher may be another database. Then nothing is known of its replay here, and the caller's word counts.
-CREATE FUNCTION outbox.check_history(live outbox.subscription, held_at timestamptz, stream text, prefix text)
+CREATE FUNCTION outbox.check_history(
+    live outbox.subscription, held_at timestamptz, stream text, prefix text, partial boolean, replay_is_done boolean)
 RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
     latest record;
     flaw text;
 BEGIN
-    SELECT r.*, bool_or(r.state IN ('queued', 'running')) OVER () AS any_runs INTO latest
+    SELECT r.*, bool_or(r.state IN ('queued', 'running')) OVER () AS any_runs,
+           bool_or(r.source IN ('archive', 'clickhouse') AND r.state = 'done') OVER () AS follows_archive
+    INTO latest
     FROM outbox.replays r WHERE r.target_stream = stream COLLATE "C" ORDER BY r.requested_at DESC LIMIT 1;
+    IF NOT FOUND AND replay_is_done IS NOT TRUE THEN
+        RAISE object_not_in_prerequisite_state
+            USING MESSAGE = format('this database has not replayed into stream "%s"', stream),
+            DETAIL = 'The queue would go live on whatever that stream has by now.',
+            HINT = 'If another database has replayed all its events after the hold, and its outbox.replays shows done, '
+                   'pass replay_is_done => true.';
+    END IF;
     flaw := CASE
         WHEN NOT FOUND THEN NULL
         WHEN latest.any_runs THEN 'A replay into it is not done yet.'
@@ -91,14 +120,35 @@ BEGIN
         WHEN latest.target_prefix IS DISTINCT FROM prefix COLLATE "C"
         THEN format('The last replay into it has the target_prefix %L.', latest.target_prefix)
         WHEN latest.done = 0 THEN 'The last replay into it has sent no event.'
+        WHEN num_nonnulls(latest.aggregate_id, latest.event_type) > 0
+             OR NOT outbox.replay_covers(live, latest.subject, latest.aggregate_type)
+        THEN 'The last replay into it has a filter that may leave out events of the queue.'
+        WHEN EXISTS (
+            SELECT FROM outbox.replays r
+            WHERE r.target_stream = stream COLLATE "C" AND r.source = 'log' AND r.batch_id <> latest.batch_id
+              AND (r.from_time > coalesce(latest.from_time, '-infinity') OR r.from_position > latest.from_position
+                   OR r.event_type IS NOT NULL OR NOT outbox.replay_covers(live, r.subject, NULL)))
+        THEN 'An earlier replay into it has left out older events, which now follow newer ones.'
+        -- A run does not know which unpublished events an earlier one has passed.
+        WHEN EXISTS (SELECT FROM outbox.replays r
+                     WHERE r.target_stream = stream COLLATE "C" AND r.runs > 1
+                       AND outbox.redriven_between(r.requested_at, r.finished_at, r.to_position))
+        THEN 'An event was redriven during a replay that was interrupted, which may have sent its successors alone.'
         WHEN live.subject IN ('', '>') AND num_nonnulls(latest.subject, latest.aggregate_type) = 0
              AND EXISTS (SELECT FROM outbox.routing)
         THEN 'It has the events of all routes, and neither the replay nor the queue has a filter.' END;
     IF flaw IS NOT NULL THEN
         RAISE object_not_in_prerequisite_state
             USING MESSAGE = format('cannot rebuild queue "%s" from stream "%s"', live.durable, stream), DETAIL = flaw,
-            HINT = 'Replay the queue''s events after the hold, and wait until outbox.replays shows done. '
-                   'If another database has done that, use a stream into which this one has not replayed.';
+            HINT = 'After the hold, replay all events of the queue into a new stream, and wait until outbox.replays '
+                   'shows done.';
+    ELSIF FOUND AND partial IS NOT TRUE AND (latest.from_time IS NOT NULL OR latest.from_position > 1
+                                             OR outbox.has_removed_events() AND NOT latest.follows_archive) THEN
+        RAISE object_not_in_prerequisite_state
+            USING MESSAGE = format('stream "%s" may lack the oldest events', stream),
+            DETAIL = 'Its replay has a start, or this database has removed old events.',
+            HINT = 'Rebuild from the table, as in docs/read-models.md. '
+                   'To build the read model only from the events that were replayed, pass partial => true.';
     END IF;
 END $$;
 COMMENT ON FUNCTION outbox.check_history IS
@@ -115,7 +165,9 @@ $$;
 COMMENT ON FUNCTION outbox.history_filter IS
 'part of outbox.rebuild_queue(): the queue''s filter behind a prefix, with * where its partitions differ';
 
-CREATE FUNCTION outbox.rebuild_queue_for(caller oid, stream text, durable text, target_stream text, target_prefix text)
+CREATE FUNCTION outbox.rebuild_queue_for(
+    caller oid, stream text, durable text, target_stream text, target_prefix text, partial boolean,
+    replay_is_done boolean)
 RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
@@ -147,7 +199,7 @@ BEGIN
             USING MESSAGE = 'the history needs its own stream, and a prefix without wildcards',
             HINT = 'Pass the target_stream and target_prefix of the replay.';
     END IF;
-    PERFORM outbox.check_history(live, held_at, target_stream, target_prefix);
+    PERFORM outbox.check_history(live, held_at, target_stream, target_prefix, partial, replay_is_done);
     PERFORM outbox.empty_queue(queue);
     DELETE FROM outbox.inbox_version v WHERE v.consumer = outbox.inbox_of(live) COLLATE "C";
     DELETE FROM outbox.inbox i WHERE i.consumer = outbox.inbox_of(live) COLLATE "C";
@@ -199,7 +251,7 @@ DECLARE
 BEGIN
     PERFORM outbox.lock_rebuild(queue);
     SELECT CASE WHEN p.stream_history IS DISTINCT FROM 'whole' OR l.subscription IS NOT NULL
-                THEN format('stream %s has lost messages', s.stream)
+                THEN format('stream %s has lost messages, by its limits or an erasure', s.stream)
                 WHEN NOT EXISTS (SELECT FROM outbox.inbox i WHERE i.consumer = s.inbox)
                 THEN format('stream %s has no message for %s', s.stream, s.subject) END
     INTO failure
@@ -303,6 +355,23 @@ CALL outbox.declare_reason('rebuild_failed', 'critical', found_by => 'outbox.reb
     section => 'Queue is rebuilt', meaning => 'a queue stays held, because its history was empty or incomplete',
     remedy => 'Replay into a new stream, and rebuild the queue again.');
 
+CREATE FUNCTION outbox.has_removed_events() RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN outbox.removed_between(1, 9223372036854775807, '-infinity', 'infinity') IS NOT NULL;
+END $$;
+COMMENT ON FUNCTION outbox.has_removed_events IS 'whether a replay of the log lacks the oldest events';
+
+CREATE FUNCTION outbox.redriven_between(began timestamptz, ended timestamptz, up_to bigint) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM outbox.delivery d
+                   WHERE d.state = 'd' AND d.position <= up_to
+                     AND outbox.settled_at(d.position) BETWEEN began AND ended);
+END $$;
+COMMENT ON FUNCTION outbox.redriven_between IS
+'whether an event up to this position that had failed was published in this time';
+
 CREATE FUNCTION outbox.hold_queue(
     stream text, durable text, role name DEFAULT NULL, subject text DEFAULT NULL, partitions integer DEFAULT NULL,
     max_attempts integer DEFAULT NULL, max_waiting bigint DEFAULT NULL)
@@ -312,7 +381,9 @@ COMMENT ON FUNCTION outbox.hold_queue IS
 options of outbox.subscribe_queue(), and creates a missing queue. See docs/read-models.md';
 CALL outbox.fix_settings('outbox.hold_queue_for');
 
-CREATE FUNCTION outbox.rebuild_queue(stream text, durable text, target_stream text, target_prefix text)
+CREATE FUNCTION outbox.rebuild_queue(
+    stream text, durable text, target_stream text, target_prefix text, partial boolean DEFAULT false,
+    replay_is_done boolean DEFAULT false)
 RETURNS void LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.rebuild_queue IS
 'empties a held queue and its inbox, and fills it from the target of a finished replay. The queue then goes live by

@@ -237,6 +237,11 @@ foreach my $case ([ OUTBOX => 'order', 'BILLING' ], [ BILLING => 'invoice', 'OUT
 	wait_ok();
 }
 
+outcome(q{pause(subject => 'outbox.mail.>')});
+source_sql($source, 'app', q{SELECT outbox.enqueue('mail', '1', 'sent', '{}')});
+is(outcome(q{replay(target_stream => 'BESIDE', target_prefix => 'beside')}), 'done||',
+	'a replay waits for no paused subject');
+
 # ------------------------------------------------------------ all other remedies
 
 my $known = source_sql($source, 'owner', q{

@@ -2,14 +2,17 @@
 use strict;
 use warnings;
 
+use JSON::PP;
 use OutboxHealth;
 use OutboxQueue;
 use OutboxRebuild;
 use OutboxTest;
 use Test::More;
 
-my $nats = OutboxNats->start;
-my $node = queue_server(nats => $nats, extra => "max_worker_processes = 16\noutbox.retry_max_delay = 200ms");
+my $nats = OutboxNats->start(monitor => 1);
+my $node = queue_server(nats => $nats,
+	extra => "max_worker_processes = 16\noutbox.retry_max_delay = 200ms");
+my $DONE = 'replay_is_done => true';
 my $queue = q{'OUTBOX', 'totals'};
 
 sub is_refused
@@ -52,13 +55,43 @@ replay('NOTHING', q{aggregate_id => 'none'});
 is_refused(rebuild_from('NOTHING'), 55000, 'sent no event', 'or has sent nothing');
 is_refused(rebuild_from('NOTHING') =~ s/'nothing'/'other'/r, 55000, q{prefix 'nothing'}, 'or has another prefix');
 
+is_refused("SELECT outbox.hold_queue($queue, $_)", 22023, 'other options', "a hold does not change the queue: $_")
+  foreach q{subject => 'outbox.mail.>'}, 'max_attempts => 1';
+replay('ONE', q{aggregate_id => '7'});
+is_refused(rebuild_from('ONE', 'partial => true'), 55000, 'may leave out', 'a replay of one aggregate is refused');
+replay('NARROW', q{subject => 'outbox.order.7.>'});
+is_refused(rebuild_from('NARROW'), 55000, 'may leave out', 'and so is one of fewer subjects than the queue has');
+replay('TWICE', sprintf(q{from_time => '%s'}, sql('SELECT max(created_at) FROM outbox.events WHERE position < 30')));
+replay('TWICE');
+is_refused(rebuild_from('TWICE'), 55000, 'follow newer ones', 'and a whole replay behind a later part');
+
+sub limit_messages
+{
+	return $nats->api('STREAM.UPDATE.OUTBOX',
+		encode_json({ %{ $nats->stream_config('OUTBOX') }, max_msg_size => $_[0] }));
+}
+
+limit_messages(2000);
+sql(q{SELECT outbox.enqueue_text('file', '1', 'large', repeat('x', 5000))});
+becomes('SELECT count(*) = 1 FROM outbox.dead_letters');
+limit_messages(-1);
+my $job = q{FROM outbox.replays WHERE target_stream = 'BROKEN'};
+on_call(q{SELECT outbox.replay(target_stream => 'BROKEN', target_prefix => 'broken', rate => 20)});
+becomes("SELECT done > 0 $job");
+on_call("SELECT outbox.replay_cancel(batch_id) $job; SELECT outbox.redrive()");
+becomes(q{SELECT publish_state = 'published' FROM outbox.events WHERE aggregate_type = 'file'});
+on_call("SELECT outbox.replay_resume(batch_id) $job");
+becomes("SELECT state = 'done' $job");
+is_refused(rebuild_from('BROKEN'), 55000, 'was redriven', 'and an interrupted one during which an event was redriven');
+
 remedy('queue_rebuilding', run => 1) =~ /resume_subscription/ or die 'the remedy does not give up';
 has_each_change(0, 'to give up a hold loses and repeats nothing');
 
 # --- a history without a message for the queue, as another database may have replayed it
 on_call(step('hold_queue'));
 $nats->api('STREAM.CREATE.EMPTY', '{"name": "EMPTY", "subjects": ["empty.>"]}');
-on_call(rebuild_from('EMPTY'));
+is_refused(rebuild_from('EMPTY'), 55000, 'has not replayed', q{another database's replay needs the caller's word});
+on_call(rebuild_from('EMPTY', $DONE));
 reason('critical', 'rebuild_failed', 'stream EMPTY has no message for empty.outbox.order.>');
 
 # --- one that has lost its beginning, or a message in its middle
@@ -82,7 +115,7 @@ healthy('after the second try');
 
 # --- a stream that does not exist
 on_call(step('hold_queue'));
-on_call(rebuild_from('ABSENT'));
+on_call(rebuild_from('ABSENT', $DONE));
 reason('critical', 'subscription_stopped', 'ABSENT/totals');
 is_refused(q{SET ROLE app; SELECT outbox.unsubscribe('ABSENT', 'totals')}, 55000, 'live stream', 'its row stays');
 remedy('queue_rebuilding', run => 1);
@@ -91,7 +124,16 @@ remedy('rebuild_failed', run => 1);
 has_each_change('total', 'the queue can go live without its history');
 healthy('after that');
 
-on_call(step('hold_queue') . rebuild_from('ABSENT'));
+# --- a publisher that has removed its oldest events
+on_call(step('hold_queue'));
+sql(sql(q{SELECT to_regclass('outbox.source_event')})
+	? q{SELECT outbox.source_trim(r, '0', NULL) FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1}
+	: q{SELECT outbox.purge('0')});
+change_orders(1);
+replay('RECENT');
+is_refused(rebuild_from('RECENT'), 55000, 'may lack the oldest', 'no rebuild from what retention has left');
+
+on_call(step('hold_queue') . rebuild_from('ABSENT', $DONE));
 stop_loop('handler');
 app("SELECT outbox.unsubscribe($queue)");
 is(sql(join(' UNION ALL ', map { "SELECT 1 FROM outbox.$_" } qw(subscription subscription_position queue_rebuild))),

@@ -93,7 +93,8 @@ on_call(step('hold_queue'));
 is(on_call("SELECT outbox.resume_subscription($queue)"), 't', 'a resume ends a pause');
 reason('warning', 'queue_rebuilding', 'is held since');
 replay('THIRD', "from_time => '$kept_from'");
-on_call(rebuild_from('THIRD'));
+like(error_of(rebuild_from('THIRD')), qr/may lack the oldest events/, 'a replay with a start needs your word');
+on_call(rebuild_from('THIRD', 'partial => true'));
 has_each_change(1001, 'events from before the history do not follow it');
 
 # --- from the table

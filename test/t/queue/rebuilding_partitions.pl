@@ -36,7 +36,7 @@ replay_all('ALL');
 like(error_of(rebuild_orders('ALL')), qr/events of all routes/, 'without any filter, other routes would get in');
 
 start_loop($_) foreach qw(writer handler);
-on_call("SELECT outbox.hold_queue($queue, subject => 'orders.{partition}.>')");
+app("SELECT outbox.subscribe_queue($queue, subject => 'orders.{partition}.>')");
 on_call(rebuild_orders('ALL'));
 no_longer_rebuilds();
 stop_loop('writer');

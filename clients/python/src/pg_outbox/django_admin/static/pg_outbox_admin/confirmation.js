@@ -1,4 +1,5 @@
 // After a double click, the browser would show only the second answer, which has found nothing left to do.
+/* global document, window */
 "use strict";
 {
     const button = document.querySelector("#content input[type=submit]");
