@@ -98,6 +98,17 @@ sub _refuses_late_end
 	return $case->{ends_after_archive} && !@others ? (@$old, @$new) : ();
 }
 
+# The remedy of queue_not_filled named a view that only the sidecar has.
+sub _points_to_the_log
+{
+	my ($old) = @_;
+	my $before = 'look into its outbox.subscriptions for an error, or for a subscription of its own that has';
+	my $now = 'look into its log for an error, and check that it has no subscription of its own with';
+
+	$_->{text} =~ s/\Q$before\E/$now/ foreach @$old;
+	return;
+}
+
 # -------------------------------------------------------------------- the list
 
 my $DRIFT = '`on_drift` defaults to `error`';
@@ -187,6 +198,8 @@ our @LIST = (
 	{ changelog => $LASTVAL, part => 'captures', topic => qr/: answer to /, apply => \&_lacks_notice_of_lastval },
 	{ changelog => $NAMES, part => 'subscriptions', topic => qr/^health$/, apply => \&_names_aggregates },
 	{ changelog => $NAMES, part => 'queues', topic => qr/^health$/, apply => \&_names_aggregates },
+	{ changelog => 'with a remedy for the source', part => 'queues', topic => qr/^health$/,
+		apply => \&_points_to_the_log },
 	{ changelog => $PARK, part => 'subscriptions', topic => qr/^answers$/, apply => \&_warns_once_of_park },
 	{ changelog => $LATE_END, part => 'replays', topic => qr/^(outcome|answer|messages)$/,
 		apply => \&_refuses_late_end });

@@ -85,7 +85,7 @@ CREATE FUNCTION outbox.replay_covers(live outbox.subscription, subject text, agg
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT ($2 IS NULL OR $2 = $1.subject OR $2 LIKE '%>' AND $1.subject ^@ rtrim($2, '>')
             OR $1.subject IN ('', '>') AND $2 ~ '^[^.]*[.]>$')
-       AND ($3 IS NULL OR $3 = ANY (string_to_array($1.subject, '.'))
+       AND ($3 IS NULL OR $3 = ANY ((string_to_array($1.subject, '.'))[2:64])
             OR ARRAY[$3] = ARRAY(SELECT r.aggregate_type::text COLLATE "default" FROM outbox.routing r
                                  WHERE r.stream = coalesce($1.route, $1.stream) COLLATE "default"))
 $$;
@@ -101,7 +101,11 @@ DECLARE
     flaw text;
 BEGIN
     SELECT r.*, bool_or(r.state IN ('queued', 'running')) OVER () AS any_runs,
-           bool_or(r.source IN ('archive', 'clickhouse') AND r.state = 'done') OVER () AS follows_archive
+           first_value(r.source IN ('archive', 'clickhouse') AND r.state = 'done' AND r.done > 0
+                       AND num_nonnulls(r.from_time, r.aggregate_id, r.event_type) = 0
+                       AND r.target_prefix IS NOT DISTINCT FROM prefix COLLATE "C"
+                       AND outbox.replay_covers(live, r.subject, r.aggregate_type))
+               OVER (ORDER BY r.requested_at) AS follows_archive
     INTO latest
     FROM outbox.replays r WHERE r.target_stream = stream COLLATE "C" ORDER BY r.requested_at DESC LIMIT 1;
     IF NOT FOUND AND replay_is_done IS NOT TRUE THEN
@@ -121,7 +125,9 @@ BEGIN
         THEN format('The last replay into it has the target_prefix %L.', latest.target_prefix)
         WHEN latest.done = 0 THEN 'The last replay into it has sent no event.'
         WHEN num_nonnulls(latest.aggregate_id, latest.event_type) > 0
-             OR NOT outbox.replay_covers(live, latest.subject, latest.aggregate_type)
+             OR EXISTS (SELECT FROM outbox.subscription s
+                        WHERE s.durable = live.durable
+                          AND NOT outbox.replay_covers(s, latest.subject, latest.aggregate_type))
         THEN 'The last replay into it has a filter that may leave out events of the queue.'
         WHEN EXISTS (
             SELECT FROM outbox.replays r
@@ -133,7 +139,7 @@ BEGIN
         WHEN EXISTS (SELECT FROM outbox.replays r
                      WHERE r.target_stream = stream COLLATE "C" AND r.runs > 1
                        AND outbox.redriven_between(r.requested_at, r.finished_at, r.to_position))
-        THEN 'An event was redriven during a replay that was interrupted, which may have sent its successors alone.'
+        THEN 'A failed event was sent during a replay that was interrupted, which may have sent its successors alone.'
         WHEN live.subject IN ('', '>') AND num_nonnulls(latest.subject, latest.aggregate_type) = 0
              AND EXISTS (SELECT FROM outbox.routing)
         THEN 'It has the events of all routes, and neither the replay nor the queue has a filter.' END;
@@ -141,7 +147,7 @@ BEGIN
         RAISE object_not_in_prerequisite_state
             USING MESSAGE = format('cannot rebuild queue "%s" from stream "%s"', live.durable, stream), DETAIL = flaw,
             HINT = 'After the hold, replay all events of the queue into a new stream, and wait until outbox.replays '
-                   'shows done.';
+                   'shows done. With routes, filter it by the stream''s subjects, such as ''outbox.>''.';
     ELSIF FOUND AND partial IS NOT TRUE AND (latest.from_time IS NOT NULL OR latest.from_position > 1
                                              OR outbox.has_removed_events() AND NOT latest.follows_archive) THEN
         RAISE object_not_in_prerequisite_state
@@ -358,7 +364,9 @@ CALL outbox.declare_reason('rebuild_failed', 'critical', found_by => 'outbox.reb
 CREATE FUNCTION outbox.has_removed_events() RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN outbox.removed_between(1, 9223372036854775807, '-infinity', 'infinity') IS NOT NULL;
+    RETURN outbox.removed_between(1, 9223372036854775807, '-infinity', 'infinity') IS NOT NULL
+        -- A move from the kit leaves the published events there.
+        OR to_regnamespace('outbox_kit') IS NOT NULL;
 END $$;
 COMMENT ON FUNCTION outbox.has_removed_events IS 'whether a replay of the log lacks the oldest events';
 

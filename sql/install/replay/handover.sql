@@ -88,16 +88,14 @@ COMMENT ON FUNCTION outbox.take_over_replays IS 'for the bridge''s worker: goes 
 
 -- A stream may have an event that the source takes for pending, as after a crash, and the replay would pass over it.
 -- During a pause of all events, only a past range waits. Any other replay would grow by all that is enqueued meanwhile.
--- None waits during a pause of subjects, because the source cannot tell which events that holds back.
 CREATE FUNCTION outbox.settled_horizon(job outbox.replay_job, OUT horizon jsonb)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     job.takeover_from_time := job.from_time;
     SELECT outbox.ask_source(r.conninfo, (r.request || jsonb_build_object('batch_id', job.batch_id))::text) INTO horizon
     FROM outbox.takeover_request(job, 'horizon', 0) r;
-    IF horizon @> '{"has_pending": true}' AND NOT EXISTS (
-        SELECT FROM outbox.pauses p
-        WHERE p.subject IS NOT NULL OR p.aggregate_type IS NULL AND job.to_time >= job.requested_at)
+    IF horizon @> '{"has_pending": true}' AND (job.to_time < job.requested_at OR NOT EXISTS (
+        SELECT FROM outbox.pauses p WHERE p.aggregate_type IS NULL AND p.subject IS NULL))
     THEN
         RAISE object_in_use USING MESSAGE = 'the replay waits until the events of its range are published';
     END IF;

@@ -239,8 +239,8 @@ foreach my $case ([ OUTBOX => 'order', 'BILLING' ], [ BILLING => 'invoice', 'OUT
 
 outcome(q{pause(subject => 'outbox.mail.>')});
 source_sql($source, 'app', q{SELECT outbox.enqueue('mail', '1', 'sent', '{}')});
-is(outcome(q{replay(target_stream => 'BESIDE', target_prefix => 'beside')}), 'done||',
-	'a replay waits for no paused subject');
+is(outcome(q{replay(aggregate_type => 'order', target_stream => 'BESIDE', target_prefix => 'beside')}), 'done||',
+	'a replay does not wait for the events of another type');
 
 # ------------------------------------------------------------ all other remedies
 

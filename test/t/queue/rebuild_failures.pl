@@ -82,7 +82,7 @@ on_call("SELECT outbox.replay_cancel(batch_id) $job; SELECT outbox.redrive()");
 becomes(q{SELECT publish_state = 'published' FROM outbox.events WHERE aggregate_type = 'file'});
 on_call("SELECT outbox.replay_resume(batch_id) $job");
 becomes("SELECT state = 'done' $job");
-is_refused(rebuild_from('BROKEN'), 55000, 'was redriven', 'and an interrupted one during which an event was redriven');
+is_refused(rebuild_from('BROKEN'), 55000, 'failed event', 'and an interrupted one during which an event was redriven');
 
 remedy('queue_rebuilding', run => 1) =~ /resume_subscription/ or die 'the remedy does not give up';
 has_each_change(0, 'to give up a hold loses and repeats nothing');

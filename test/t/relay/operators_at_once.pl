@@ -158,7 +158,9 @@ arm($node, $db, 'drained');
 enqueue($node, $db, 'wakes', 'e');
 ok(wait_at_point($node, $db, 'drained'), 'the relay stands still');
 is($node->safe_psql($db, q{SELECT outbox.discard('too large', aggregate_id => 'head')}), 1, 'discarded');
-$holder->query_safe(q{BEGIN; SELECT outbox.redrive(aggregate_id => 'head')});
+is($node->safe_psql($db, q{SELECT outbox.redrive(aggregate_id => 'head')}), 0, 'so a redrive no longer finds it');
+# A redrive that has chosen the event just before the discard holds this lock.
+$holder->query_safe(q{BEGIN; SELECT FROM outbox.delivery WHERE state = 'b' FOR UPDATE});
 release($node, $db, 'drained');
 others_go_on('discard open');
 is($node->safe_psql($db, q{SELECT count(*) FROM outbox.request}), 1, 'discard open: the request waits');

@@ -360,8 +360,9 @@ foreach my $update ([qw(sidecar kit)], [qw(kit sidecar)])
 	stream_has('OUTBOX', "$db, after the pause", qw(order paused));
 	ok(wait_until(60, sub { sidecar_check($data) =~ /^0 ok/ }), "$db: the sidecar is healthy") or diag(sidecar_check($data));
 	is(source_sql($source, 'app', $accept, $db), 'f', "$db: the inbox remembers");
-	# The update that brings queues leaves this one privilege out.
-	owner('GRANT EXECUTE ON FUNCTION outbox.subscribe_queue TO app') if !$has_queues;
+	# The update that brings queues leaves out the privileges that can create one.
+	owner('GRANT EXECUTE ON FUNCTION outbox.subscribe_queue, outbox.hold_queue, outbox.rebuild_queue TO app')
+	  if !$has_queues;
 	# The second run drops the objects that only the release has used.
 	run_kit($source, $db);
 	is(dump_of_kit($db), dump_of_kit('shop'), "$db: the kit and its privileges are those of a new one");
