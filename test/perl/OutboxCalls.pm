@@ -26,7 +26,8 @@ my %VALUES = (
 	'adopt.table' => q{'public.unadopted'}, stream => q{'ORDERS'}, durable => q{'billing'}, handler => q{'public.handle'},
 	'queue text' => q{'mail'}, 'subscribe_queue.durable' => q{'mail'}, 'take.event_id' => q{md5('mail')::uuid},
 	'take_many.event_ids' => q{ARRAY[md5('mail')::uuid]}, 'begin_attempt.event_ids' => q{ARRAY[md5('mail')::uuid]},
-	'give_back_many.messages' => q{'[]'},
+	'give_back_many.messages' => q{'[]'}, 'hold_queue.durable' => q{'mail'},
+	'rebuild_queue.durable' => q{SELECT 'mail' FROM outbox.hold_queue('ORDERS', 'mail')},
 	conninfo => q{'host=/nonexistent'}, 'count_giving_way.query' => q{'SELECT count(*) FROM public.orders'},
 	subject_template => q{'orders.{aggregate_id}'}, stream_config => q{'{}'}, caller => 'to_regrole(current_user)', 'caller name' => 'current_user',
 	role => 'current_user', 'role oid' => 'to_regrole(current_user)', 'role name' => q{'someone'},
@@ -41,7 +42,7 @@ my %VALUES = (
 # What a function needs beyond its required arguments to get past its first checks.
 my %ALSO = (
 	redrive => q{aggregate_type => 'order'}, discard => q{aggregate_type => 'order'}, purge => q{older_than => '0'},
-	replay => $REPLAY, adopt => q{preset => 'debezium'});
+	replay => $REPLAY, adopt => q{preset => 'debezium'}, rebuild_queue => 'replay_is_done => true');
 
 # Creates the objects that the calls name.
 sub create_subjects
