@@ -55,11 +55,11 @@ typedef struct LogSource
 	OutboxReplayFilter filter;
 	bool		filtered;		/* by more than positions */
 	bool		one_aggregate;
-	uint64		agg_hash;		/* of that one */
+	int claim_index; /* the entries of OutboxRelays.claimed before this one have been waited for */
+	uint64		agg_hash;		/* of the one aggregate */
 	int64		behind;			/* done with up to this position */
 	int64		limit;			/* no row with a higher position is looked at yet */
-	int claim_index; /* the entries of OutboxRelays.claimed before this one have been waited for */
-	uint64 claim; /* what that one held at the first look; 0: not looked at */
+	uint64 claim; /* what the entry at claim_index held at the first look; 0: not looked at */
 	TimestampTz began_at; /* when the first row was read */
 	bits8 *passed; /* the aggregates of the unpublished events so far; NULL in a verify, which sends what it has found */
 	MemoryContext memory;		/* of the source */
