@@ -1,4 +1,4 @@
-# PostgreSQL with the extension outbox, and NATS with JetStream, for development and tests. See docs/containers.md.
+# PostgreSQL with the extension outbox, and NATS with JetStream, for development and tests. See docs/install.md.
 #
 #   docker compose up --wait                      the servers for docs/tutorial.md
 #   docker compose --profile managed up --wait    also a plain PostgreSQL with the kit, and its sidecar

@@ -7,7 +7,7 @@
 #
 #   docker run -e OUTBOX_SOURCE -e OUTBOX_NATS --health-cmd 'outbox-sidecar --check' outbox outbox-sidecar
 #
-# docs/containers.md describes the image. test/install/package/image/run runs these steps in a bare Debian system.
+# docs/install.md describes the image. test/install/package/image/run runs these steps in a bare Debian system.
 
 ARG POSTGRES=15-bookworm
 

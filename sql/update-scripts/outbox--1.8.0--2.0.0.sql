@@ -1350,6 +1350,26 @@ COMMENT ON COLUMN outbox.routes.stream_config IS
 'fields that replace those of outbox.stream_config when a stream is created';
 COMMENT ON COLUMN outbox.routes.routed_by IS 'who called outbox.route()';
 COMMENT ON COLUMN outbox.routes.routed_at IS 'when the route was made or last changed';
+CREATE OR REPLACE FUNCTION outbox.check_route(route outbox.routing) RETURNS void
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    problem text := CASE
+        WHEN route.aggregate_type = '' OR octet_length(route.aggregate_type) > 255 THEN 'An aggregate type has 1 to 255 bytes.'
+        WHEN route.stream COLLATE "C" !~ '^[!-~]{1,252}$' OR translate(route.stream, '.*>/' || chr(92), '') <> route.stream
+            THEN 'A stream has a name of 1 to 252 ASCII characters without spaces, dots, wildcards and slashes.'
+        WHEN route.partitions NOT BETWEEN 1 AND 64 THEN format('A route has 1 to 64 partitions, not %s.', route.partitions)
+        WHEN route.partitions > 1 AND route.subject_template !~ '^[^{]+[.][{]partition[}]([.]|$)'
+            THEN 'The subject template of a route with partitions must have {partition} as a token after its first one, and before any other placeholder.'
+        WHEN route.partitions > 1 AND route.stream_config ? 'subjects' THEN 'Partitions cannot share the field "subjects" of stream_config.'
+        ELSE outbox.route_complaint(replace(route.subject_template, '{partition}', (route.partitions - 1)::text), coalesce(route.stream_config::text, '')) END;
+BEGIN
+    IF problem IS NOT NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('invalid route for aggregate type "%s"', route.aggregate_type), DETAIL = problem,
+            HINT = 'Example: outbox.route(''invoice'', ''BILLING'', partitions => 4). See docs/streams.md, "Routes".';
+    END IF;
+    -- Relays need all routes in UTF-8, so one that can't be converted would stop them.
+    PERFORM convert_to(concat(route.aggregate_type, route.stream_config), 'UTF8');
+END $$;
 CREATE OR REPLACE FUNCTION outbox.warn_of_overtaking(aggregate_type text, old_streams text[]) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -1383,10 +1403,11 @@ BEGIN
     THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = problem, DETAIL = cause,
             HINT = format('Run SELECT outbox.pause(%1$L); wait until they have caught up, repeat this call, and run '
-                          'SELECT outbox.resume(%1$L); See docs/routes.md.', aggregate_type);
+                          'SELECT outbox.resume(%1$L); See docs/streams.md, "Changing a route".', aggregate_type);
     END IF;
     RAISE WARNING USING MESSAGE = problem, DETAIL = cause,
-        HINT = 'If the type has had events, keep it paused until they have caught up. See docs/routes.md.';
+        HINT = 'If the type has had events, keep it paused until they have caught up. '
+               'See docs/streams.md, "Changing a route".';
 END $$;
 COMMENT ON FUNCTION outbox.warn_of_overtaking IS
 'part of outbox.route() and unroute(): refuses that aggregates leave a stream on which an ordered subscription is
@@ -1430,6 +1451,9 @@ BEGIN
     PERFORM outbox.tell_relays();
     RETURN (SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type);
 END $$;
+COMMENT ON FUNCTION outbox.route IS
+'sends the events of an aggregate type to a stream other than outbox.stream, or spreads its aggregates over several streams.
+It replaces an existing route of the type, and returns the names of the streams. See docs/streams.md';
 CREATE OR REPLACE FUNCTION outbox.unroute(aggregate_type text) RETURNS boolean
 LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -1632,6 +1656,8 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
 
 -- ---- sql/install/relay/outside_relays.sql
 
+COMMENT ON FUNCTION outbox.claim IS
+'hands this session events to publish, at most one for each aggregate. See docs/reference/outside-relays.md';
 INSERT INTO outbox.privileges SELECT 'relay', 'EXECUTE', unnest('{claim, settle, fail, renew, release}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'error_counts');
 
@@ -1936,7 +1962,7 @@ BEGIN
     IF advice IS NOT NULL AND matches IS NOT TRUE THEN
         RAISE WARNING USING MESSAGE = format('subject filter "%s" ignores how subjects are encoded', filter),
             DETAIL = format('In subjects of the template "%s", values are percent-encoded, and only {event_path} keeps dots.', template),
-            HINT = format('Use the filter "%s". See docs/subjects.md.', advice);
+            HINT = format('Use the filter "%s". See docs/streams.md, "Filters".', advice);
     END IF;
 END $$;
 
@@ -2236,6 +2262,9 @@ COMMENT ON COLUMN outbox.verify_findings.sequence IS 'of the duplicate, or of th
 COMMENT ON COLUMN outbox.verify_findings.detail IS 'why the event counts as that';
 COMMENT ON COLUMN outbox.verify_findings.repaired IS 'whether this run has sent the event again, and got an acknowledgement';
 COMMENT ON COLUMN outbox.verify_findings.batch_id IS 'the run, see outbox.verify_runs';
+COMMENT ON FUNCTION outbox.verify IS
+'reads the streams, compares them with the published events of the log, and returns one row for each stream.
+See docs/recovery.md';
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'verify', '1.1.0'), ('monitor', 'SELECT', 'verify_runs', '1.1.0'), ('monitor', 'SELECT', 'verify_findings', '1.1.0');
 
@@ -4056,7 +4085,7 @@ BEGIN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'cannot change the number of a queue''s partitions',
             DETAIL = format('Queue "%s" has %s.', q.name, was.partitions),
             HINT = 'Once the route has changed and the queue has caught up, call outbox.unsubscribe(), and create it '
-                   'again without from_now. See docs/routes.md.';
+                   'again without from_now. See docs/streams.md, "Subscribing to partitions".';
     END IF;
     PERFORM outbox.change_queue_subject(q, subject) WHERE subject IS NOT NULL;
     IF role <> q.role OR max_attempts <> q.max_attempts OR max_waiting <> q.max_waiting THEN

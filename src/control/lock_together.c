@@ -125,7 +125,7 @@ report_busy(Oid relation, int sqlstate, const char *message)
 			(errcode(sqlstate),
 			 errmsg_internal("%s", message),
 			 errdetail("Other transactions kept this one from locking %s.", DatumGetCString(DirectFunctionCall1(regclassout, ObjectIdGetDatum(relation)))),
-			 errhint("Repeat the command in a transaction of its own, when the application is quieter or paused. See docs/lifecycle.md, \"Locks\".")));
+			 errhint("Repeat the command in a transaction of its own, when the application is quieter or paused. See docs/schema-migrations.md, \"Locks\".")));
 }
 
 void

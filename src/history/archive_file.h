@@ -5,7 +5,7 @@
  *
  * Shared by the server and by programs that read an archive without one: plain
  * C, malloc, failures as an ArchiveError. Needs zlib, libzstd and libcrypto.
- * docs/archive.md describes the files.
+ * docs/retention.md describes the files.
  */
 #ifndef OUTBOX_ARCHIVE_FILE_H
 #define OUTBOX_ARCHIVE_FILE_H

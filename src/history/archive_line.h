@@ -43,7 +43,7 @@ typedef struct ArchiveEvent
 	const char *takeovers; /* only for a row; NULL leaves the column out */
 } ArchiveEvent;
 
-/* Appends a line; docs/archive.md describes it. */
+/* Appends a line; docs/retention.md describes it. */
 extern void outbox_archive_put_line(OutboxBuffer *buffer, const ArchiveEvent *event);
 
 /* Appends a row in ClickHouse's format TabSeparated, with the columns of ARCHIVE_COLUMNS and then the stream and the takeovers, if it has them. */

@@ -1,6 +1,6 @@
 /*
  * replay_line.h
- *	  An event from a line of the archive: a JSON object, see docs/archive.md.
+ *	  An event from a line of the archive: a JSON object, see docs/retention.md.
  *
  * Plain C.
  */

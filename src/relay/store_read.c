@@ -2,7 +2,7 @@
  * store_read.c
  *	  What the relay reads of the log by position: what is new.
  *
- * One rule for live events, backlog, overflow and restart (docs/protocol.md):
+ * One rule for live events, backlog, overflow and restart (src/protocol.md):
  * first the end of the numbers, then prepared transactions that have ended,
  * then the ring, then a snapshot; read up to that end only. Whoever holds a
  * position below it and isn't visible yet will push it. Each relay keeps the

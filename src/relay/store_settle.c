@@ -410,7 +410,7 @@ outbox_store_first_open(OutboxRelay *relay)
 /*
  * The highest position below which nothing is open, unread or, in this relay's
  * slots, unsettled. The order of the looks follows the way of a transaction:
- * bound, prepared array, ring (docs/protocol.md).
+ * bound, prepared array, ring (src/protocol.md).
  */
 int64
 outbox_store_own_watermark(OutboxRelay *relay)

@@ -88,14 +88,14 @@ check_engine(Table *table)
 	if (row == NULL)
 		return false;
 	if (row[0] != '\0')
-		return outbox_clickhouse_fail(server, "the engine %s does not store rows durably. Use a table as defined in docs/archive.md", row);
+		return outbox_clickhouse_fail(server, "the engine %s does not store rows durably. Use a table as defined in docs/retention.md", row);
 	row = find_engine(server, this, MERGES_EVENTS);
 	if (row == NULL)
 		return false;
 	if (row[0] != '\0')
 		return outbox_clickhouse_fail(server,
 									  "the engine %s would merge different events, because the sorting key has neither event_id nor position. "
-									  "Use a table as defined in docs/archive.md",
+									  "Use a table as defined in docs/retention.md",
 									  row);
 	row = outbox_clickhouse_select(server,
 								   "countIf(match(engine, '^((Replicated|Shared)?MergeTree|(Tiny|Stripe)?Log)$')"
@@ -208,14 +208,14 @@ compare(Table *table, int64 after, int64 last)
 		pfree(question);
 		if (row == NULL && table->may_replace && strstr(server->error, DENIED) != NULL)
 			return outbox_clickhouse_fail(server, "the table may replace events of the same position, and the user may not read it. "
-												  "Grant SELECT on the table, or use a table as defined in docs/archive.md");
+												  "Grant SELECT on the table, or use a table as defined in docs/retention.md");
 		if (row == NULL)
 			return false;
 		table->stored += strtoll(row, &other, 10);
 		if (table->may_replace && strtoll(other, NULL, 10) > 0)
 			return outbox_clickhouse_fail(server,
 										  "the table has other events of this database's name, first at position %s, and may replace them. They come from another "
-										  "server, a copy, or an earlier database of this name. Use a table of its own, or one as defined in docs/archive.md",
+										  "server, a copy, or an earlier database of this name. Use a table of its own, or one as defined in docs/retention.md",
 										  other + 1);
 	}
 	return true;

@@ -303,7 +303,7 @@ static void
 define_envelope_settings(void)
 {
 	DefineCustomStringVariable("outbox.subject_template", "Subject of events that were enqueued without one.",
-							   "The first token is literal. Later ones may be {aggregate_type}, {aggregate_id}, {event_type} or {event_path}, whose values are percent-encoded. See docs/subjects.md.",
+							   "The first token is literal. Later ones may be {aggregate_type}, {aggregate_id}, {event_type} or {event_path}, whose values are percent-encoded. See docs/streams.md.",
 							   &outbox_subject_template, "outbox.{aggregate_type}.{aggregate_id}.{event_type}",
 							   PGC_SUSET, 0, check_subject_template, NULL, NULL);
 	DefineCustomEnumVariable("outbox.envelope", "Format of the messages.",
@@ -394,7 +394,7 @@ static void
 define_archive_settings(void)
 {
 	DefineCustomStringVariable("outbox.archive_directory", "Directory to which events are written before they are removed.",
-							   "The path must be absolute. If it is empty, no files are written. See docs/archive.md.",
+							   "The path must be absolute. If it is empty, no files are written. See docs/retention.md.",
 							   &outbox_archive_directory, "", PGC_SUSET, GUC_SUPERUSER_ONLY, check_archive_directory, NULL, NULL);
 	DefineCustomStringVariable("outbox.archive_url", "ClickHouse table to which events are sent before they are removed.",
 							   "The form is http[s]://[user[:password]@]host[:port]/[database/]table. If it is empty, nothing is sent.",

@@ -342,7 +342,7 @@ finish_scan(const OutboxVerify *verify, const char *stream, BrokerScanResult *re
 				(errcode(result->end == BROKER_SCAN_DENIED ? ERRCODE_INSUFFICIENT_PRIVILEGE : ERRCODE_EXTERNAL_ROUTINE_EXCEPTION),
 				 errmsg("could not verify stream \"%s\": %s", stream, result->text),
 				 verify->recorded ? errdetail("Events that it has repaired stay repaired.") : errdetail("No event was checked or repaired."),
-				 result->end == BROKER_SCAN_DENIED ? errhint("Give the NATS user the permissions that docs/verify.md lists.") :
+				 result->end == BROKER_SCAN_DENIED ? errhint("Give the NATS user the permissions in docs/recovery.md, \"NATS permissions\".") :
 													 errhint("Remove the cause, and call outbox.verify() again.")));
 	if (result->end == BROKER_SCAN_NO_STREAM)
 		assume_limits(verify, stream, result);

@@ -28,7 +28,7 @@ typedef struct OutboxRouteList
 /* The partition that an aggregate belongs to; NULL if its type has no route. */
 extern const OutboxRoute *outbox_route_choose(const OutboxRouteList *list, const char *aggregate_type, const char *aggregate_id);
 
-/* The partition of an aggregate id in UTF-8. Users rely on this number, so it must never change: see docs/routes.md. */
+/* The partition of an aggregate id in UTF-8. Users rely on this number, so it must never change: see docs/streams.md. */
 extern int	outbox_route_partition(const char *aggregate_id, int partitions);
 
 #endif /* OUTBOX_ROUTE_H */

@@ -181,7 +181,7 @@ sub may_be_late
 	return $evidence->{dead}{$id} || $event && $event->{delivery} ne '' && ($evidence->{known}{$id}{size} // 0) >= OutboxChaosWriter::LARGE;
 }
 
-# The streams that an event's routes have ever led to. The hash is FNV-1a, as docs/routes.md says.
+# The streams that an event's routes have ever led to. The hash is FNV-1a, as docs/streams.md says.
 sub streams_of
 {
 	my ($evidence, $event) = @_;

@@ -99,7 +99,7 @@ sub ban_prepared_transactions
 	return $ban;
 }
 
-# The primary publishes events that the copy lacks, and crashes. The copy gets an archive directory of its own, as docs/archive.md asks.
+# The primary publishes events that the copy lacks, and crashes. The copy gets an archive directory of its own, as docs/retention.md asks.
 sub crash_ahead_of
 {
 	my ($self, $copy, $copied) = @_;

@@ -1,7 +1,7 @@
 # OutboxClickhouse.pm
 #
 # A private clickhouse-server, with a user "archive" who has a password, and the
-# table of docs/archive.md.
+# table of docs/retention.md.
 #
 #   my $clickhouse = OutboxClickhouse->start;
 #   $clickhouse->query('SELECT count() FROM outbox_events FINAL');
@@ -98,13 +98,13 @@ XML
 	return;
 }
 
-# The CREATE TABLE in docs/archive.md, so that it is what the tests use.
+# The CREATE TABLE in docs/retention.md, so that it is what the tests use.
 sub definition
 {
-	my $docs = slurp_file(abs_path(dirname(__FILE__) . '/../../docs/archive.md'));
+	my $docs = slurp_file(abs_path(dirname(__FILE__) . '/../../docs/retention.md'));
 	my ($definition) = $docs =~ /^(CREATE TABLE outbox_events.*?;)$/ms;
 
-	croak 'docs/archive.md defines no table' unless defined $definition;
+	croak 'docs/retention.md defines no table' unless defined $definition;
 	return $definition =~ s/;$//r;
 }
 

@@ -33,9 +33,10 @@ sub pages
 {
 	my $root = checkout();
 
-	return map { s{^\Q$root\E/}{}r } grep { -e } "$root/README.md", sort(glob("$root/docs/{,reference/}*.md")),
+	return map { s{^\Q$root\E/}{}r } grep { -e } "$root/README.md", "$root/CHANGELOG.md",
+	  sort(glob("$root/docs/{,reference/}*.md")),
 	  sort(glob("$root/examples/{,dotnet/,rails/}*.md $root/packaging/*.md")),
-	  sort(glob("$root/clients/{,*/,*/examples/,*/bench/,java/spring-boot-starter/}*.md $root/src/broker/*.md")),
+	  sort(glob("$root/clients/{,*/,*/examples/,*/bench/,java/spring-boot-starter/}*.md $root/src/{,broker/}*.md")),
 	  sort(glob("$root/bench/*.md $root/bench/*/*.md"));
 }
 

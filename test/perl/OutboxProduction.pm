@@ -118,7 +118,7 @@ sub _create_database
 	my ($limit_waits) = page_text('docs/monitoring.md') =~ /`(ALTER ROLE monitor [^`]+)`/ or croak 'not in the manual';
 
 	$self->primary->safe_psql('postgres', 'CREATE DATABASE shop');
-	$self->sql($self->documented('subjects.md', qr/^ALTER DATABASE shop/));
+	$self->sql($self->documented('streams.md', qr/^ALTER DATABASE shop/));
 	$self->sql(<<"SQL");
 CREATE EXTENSION outbox;
 CREATE ROLE app LOGIN;

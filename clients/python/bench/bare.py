@@ -1,6 +1,6 @@
 """bare.py QUEUE SLOTS: the least that a worker with a new thread for each attempt must do. It runs until it is killed.
 
-It sends the statements of docs/library-authors.md, and has no guard, timeout, retry or hook.
+It sends the statements of clients/library-authors.md, and has no guard, timeout, retry or hook.
 """
 
 import random

@@ -1,4 +1,4 @@
-// Handles a queue until the process is killed, with the round trips of docs/library-authors.md.
+// Handles a queue until the process is killed, with the round trips of clients/library-authors.md.
 // It has no deadlines, guards, polls or pool checkouts, and an error ends it. Its latency is the floor for a library.
 import { applyEffect, openPool } from './common.mjs'
 

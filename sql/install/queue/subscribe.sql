@@ -121,7 +121,7 @@ BEGIN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'cannot change the number of a queue''s partitions',
             DETAIL = format('Queue "%s" has %s.', q.name, was.partitions),
             HINT = 'Once the route has changed and the queue has caught up, call outbox.unsubscribe(), and create it '
-                   'again without from_now. See docs/routes.md.';
+                   'again without from_now. See docs/streams.md, "Subscribing to partitions".';
     END IF;
     PERFORM outbox.change_queue_subject(q, subject) WHERE subject IS NOT NULL;
     IF role <> q.role OR max_attempts <> q.max_attempts OR max_waiting <> q.max_waiting THEN

@@ -7,7 +7,7 @@ CREATE FUNCTION outbox.claim(
 RETURNS SETOF record LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp SET row_security = off AS 'MODULE_PATHNAME', 'outbox_claim';
 COMMENT ON FUNCTION outbox.claim IS
-'hands this session events to publish, at most one for each aggregate. See docs/outside-relays.md';
+'hands this session events to publish, at most one for each aggregate. See docs/reference/outside-relays.md';
 
 CREATE FUNCTION outbox.settle(positions bigint[]) RETURNS integer LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp SET row_security = off AS 'MODULE_PATHNAME', 'outbox_settle';

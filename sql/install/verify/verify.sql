@@ -187,7 +187,7 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.verify IS
 'reads the streams, compares them with the published events of the log, and returns one row for each stream.
-See docs/verify.md';
+See docs/recovery.md';
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'verify', '1.1.0'), ('monitor', 'SELECT', 'verify_runs', '1.1.0'), ('monitor', 'SELECT', 'verify_findings', '1.1.0');

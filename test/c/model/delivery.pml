@@ -7,7 +7,7 @@
  * they get so far. Two relay processes join the members' table, claim slots,
  * load what is recorded, send and settle; a network and a broker lose, delay,
  * repeat and refuse; processes freeze, are terminated, the server crashes; an
- * operator redrives or discards. docs/protocol.md explains it.
+ * operator redrives or discards. src/protocol.md explains it.
  *
  * Sets are bit masks. A lease is not counted in time: whoever is frozen may be
  * found expired. Looking at one's epoch and writing to the socket is one step.

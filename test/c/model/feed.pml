@@ -6,7 +6,7 @@
  * Transactions draw positions, insert, commit, abort or are prepared; a relay
  * reads by the rule of src/relay/store_read.c and writes watermarks; the server may
  * crash. What the relay does with an event that it has read is one step here:
- * delivery.pml is about that. docs/protocol.md explains both.
+ * delivery.pml is about that. src/protocol.md explains both.
  *
  * Sets of positions or transactions are bit masks. A range of positions is the
  * set of its members: the relay sorts and merges ranges in any case.

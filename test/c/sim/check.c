@@ -1,6 +1,6 @@
 /*
  * check.c
- *	  The promises of docs/delivery.md and docs/protocol.md, as far as they
+ *	  The promises of docs/delivery.md and src/protocol.md, as far as they
  *	  can be seen from outside of the relay.
  *
  * Knows the truth: what is committed and durable, what reached the stream, what

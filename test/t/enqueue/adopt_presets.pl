@@ -100,7 +100,7 @@ is(forwarded($publications), 'old new failed old new failed', 'each open row of 
 is(sql(q{SELECT event_type FROM spring WHERE completion_date IS NULL OR status IS DISTINCT FROM 'COMPLETED'}),
 	'foreign', '... and completed');
 
-my ($catch_up) = grep { /event_publication/ } map { $_->{text} } blocks('docs/reference/older-updates.md');
+my ($catch_up) = grep { /event_publication/ } map { $_->{text} } blocks('CHANGELOG.md');
 sql(qq{
 	INSERT INTO spring VALUES ('sent', '$listener', 'COMPLETED', '2020-01-01'),
 		('missed', '$listener', 'COMPLETED', '2999-01-01'), ('forwarded', '$old_listener', NULL, '2999-01-01')});

@@ -65,7 +65,7 @@ foreach my $name (qw(postgres kit sidecar))
 }
 foreach my $name (grep { $services->{$_}{ports} } sort keys %$services)
 {
-	my ($address, $variable) = page_text('docs/containers.md') =~ /^\| `$name`.*(127\.0\.0\.1:\d+).*\| `(\w+)` \|$/m
+	my ($address, $variable) = page_text('docs/install.md') =~ /^\| `$name`.*(127\.0\.0\.1:\d+).*\| `(\w+)` \|$/m
 	  or die "the manual has no address of $name";
 
 	is(addresses($services->{$name}), $address, "$name is only on loopback, at the manual's port");

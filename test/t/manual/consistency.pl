@@ -11,7 +11,7 @@ use OutboxNode;
 use Test::More;
 
 my $root = checkout();
-my @files = grep { m{^(README|docs/(?!architecture|protocol))} } pages();
+my @files = grep { m{^(README|docs/)} } pages();
 
 sub add_file
 {
@@ -51,7 +51,7 @@ my $contents = page_text('docs/reference.md');
 my %described = map { $_ => 1 } $contents =~ /<a id="outbox(\w+)">/g, $contents =~ /`outbox\.(\w+)`/g;
 
 # The steps of an update belong to one release, and so does the script that watches the .NET example.
-my %of_one_release = map { $_ => 1 } 'docs/upgrading.md', 'docs/reference/older-updates.md', 'examples/dotnet/demo';
+my %of_one_release = map { $_ => 1 } 'docs/upgrading.md', 'examples/dotnet/demo';
 
 nowhere(
 	'no example reads a table that the reference calls internal',

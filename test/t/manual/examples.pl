@@ -154,7 +154,7 @@ build_c_consumer('PQclear(PQexec(db, "SELECT 1 / 0"));');
 sub check_ignored_error
 {
 	my ($edition) = @_;
-	my ($recipe) = grep { $_->{text} =~ /inbox_accept\(/ } blocks('docs/reference/direct-consumers.md');
+	my ($recipe) = grep { $_->{text} =~ /inbox_accept\(/ } blocks('docs/reference/inbox.md');
 	my $failing = $recipe->{text} =~ s{^-- true.*}{SELECT 1 / 0;}mr;
 
 	run_example('shop', $producer{c}->($orders + 2, '0.50'));

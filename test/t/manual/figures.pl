@@ -12,7 +12,8 @@ use Test::More;
 my $root = checkout();
 my $readme = page_text('README.md');
 
-like($readme, qr/^#.*replaces.*\n.*shared_preload_libraries = /m, 'the install warns before it replaces the libraries');
+like(page_text('docs/install.md'), qr/^#.*replaces.*\n.*shared_preload_libraries = /m,
+	'the install warns before it replaces the libraries');
 like($readme, qr/`--schema-only`[^.]* at once/, 'a restore without data needs no arm()');
 like($readme, qr/dead letter.*\s+.*later events.*wait/, 'later events wait for a dead letter');
 like($readme, qr/other relays.* in Node/, 'the other relays are in Node');
@@ -32,7 +33,7 @@ my $older = join('|', map { quotemeta } @older);
 my @files = map { s{^\Q$root\E/}{}r } glob("$root/docs/{,reference/}*.md $root/docs/man/* $root/sql/install/{,*/}*.sql");
 my @naming;
 
-foreach my $file ('README.md', 'SECURITY.md', grep { !m{^docs/(upgrading|reference/older-updates|limits)\.md} } @files)
+foreach my $file ('README.md', 'SECURITY.md', grep { !m{^docs/(upgrading|limits)\.md} } @files)
 {
 	my $text = page_text($file);
 

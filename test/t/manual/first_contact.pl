@@ -127,7 +127,7 @@ $node->safe_psql($db, 'CREATE DATABASE other; CREATE ROLE app LOGIN');
 like(error_of($node, 'other', $call), qr/ERROR:  3F000: schema "outbox" does not exist/, 'wrong database: PostgreSQL says so');
 like($failures, qr/`schema "outbox" does not exist`/, '... and docs/failures.md explains it');
 like(error_of($node, $db, $call, connstr => $node->connstr($db) . ' user=app'), qr/ERROR:  42501: permission denied for schema outbox/, 'no rights: PostgreSQL says so');
-like($failures, qr/`permission denied for schema outbox`.*README, "Granting access"/, '... and docs/failures.md explains it');
+like($failures, qr/`permission denied for schema outbox`.*security\.md#granting-access/, '... and docs/failures.md explains it');
 like(error_of($node, $db, q{SET outbox.nats_ulr = 'x'}), qr/invalid configuration parameter name|unrecognized configuration parameter/, 'a misspelt setting is refused');
 
 $node->backup('backup');

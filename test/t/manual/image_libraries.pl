@@ -1,4 +1,4 @@
-# The image's command "postgres" chooses the libraries as docs/containers.md says. The option -C makes the server print
+# The image's command "postgres" chooses the libraries as docs/install.md says. The option -C makes the server print
 # its list instead of starting. test/install/package/image/preload.pl starts the servers.
 
 use strict;

@@ -1,4 +1,5 @@
 # Users read today's manual beside this version and the last release. Each page and section that they name must exist.
+# A released message cannot change, so it may also name a page that the index lists as moved.
 
 use strict;
 use warnings;
@@ -19,8 +20,13 @@ sub sources_of
 {
 	my ($tree) = @_;
 	my $text = '';
+	my $wanted = sub {
+		# The released scripts are checked with the last release, and the newest one is made from sql/.
+		return if $tree eq checkout() && m{/update-scripts/};
+		$text .= slurp_file($_) if /\.(c|h|sh|sql|in|yml|json|1)$/ && -f;
+	};
 
-	find({ no_chdir => 1, wanted => sub { $text .= slurp_file($_) if /\.(c|h|sh|sql|in|yml|json|1)$/ && -f } },
+	find({ no_chdir => 1, wanted => $wanted },
 		grep { -d } map { "$tree/$_" } qw(src sql monitoring docs/man));
 	return $text;
 }
@@ -47,9 +53,14 @@ foreach my $page (pages())
 	$exists{$_} = 1 foreach $page, map { "$page#" . anchor($_->[1]) } headings($page);
 }
 
+my ($moves) = page_text('docs/README.md') =~ /^## Pages that have moved$(.*)/ms or die 'the index lists no moves';
+my %has_moved = map { ("docs/$_" => 1) } $moves =~ /`([\w-]+\.md)`/g;
+
 foreach my $name (sort keys %trees)
 {
 	my @places = places_in(sources_of($trees{$name}));
+
+	@places = grep { !$has_moved{s/#.*//r} } @places if $name eq newest_release();
 
 	ok((grep { $_ eq 'docs/failures.md#not-armed' } @places), "$name: the reasons of health() are found");
 	is(join("\n", grep { !$exists{$_} } @places), '', "$name: all " . @places . ' pages and sections exist');

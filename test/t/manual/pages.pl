@@ -8,7 +8,7 @@
 use strict;
 use warnings;
 
-use OutboxDocs;
+use OutboxDocs qw(:DEFAULT blocks_in);
 use OutboxNode;
 use OutboxStreams qw(ask);
 use OutboxTest;
@@ -91,7 +91,7 @@ CONF
 	my %internal = map { $_ => 1 } split(/\n/, $node->safe_psql('reference',
 		q{SELECT proname FROM pg_proc WHERE pronamespace = 'outbox'::regnamespace}));
 	delete @internal{ map { split } grep { !/^#/ } split(/\n/, page_text('sql/public.list')) };
-	my @for_users = grep { m{^(README\.md|docs/(?!architecture|protocol))} } @pages;
+	my @for_users = grep { m{^(README\.md|docs/)} } @pages;
 	push @for_users, map { s{^\Q$root\E/}{}r } glob("$root/monitoring/*.yml $root/src/tools/*/*.c");
 	is_deeply([ grep { $internal{$_} } map { page_text($_) =~ /\boutbox\.(\w+)\(/g } @for_users ],
 		[], 'the manual, the exporters and the commands name only functions of sql/public.list');
@@ -106,8 +106,8 @@ CONF
 
 # ---------------------------------------------------------------- examples
 
-# Most readers have followed the advice of docs/subjects.md.
-my ($template) = page_text('docs/subjects.md') =~ /SET (outbox\.subject_template = '[^']+')/ or die 'no template is recommended';
+# Most readers have followed the advice of docs/streams.md.
+my ($template) = page_text('docs/streams.md') =~ /SET (outbox\.subject_template = '[^']+')/ or die 'no template is recommended';
 $node->append_conf('postgresql.conf', $template);
 $node->restart;
 
@@ -229,7 +229,6 @@ my ($run, $not_run) = (0, 0);
 # These pages have tests of their own, which run all their blocks and look at more.
 my %elsewhere = ('docs/wire-format.md' => 'manual/wire_format', 'docs/capture.md' => 'capture/events_and_order',
 	'docs/migrating.md' => 'enqueue/adopt_recipes', 'docs/recovery.md' => 'manual/runbook_streams',
-	'docs/lifecycle.md' => 'manual/uninstalling',
 	'docs/managed.md' => 'manual/managed', 'docs/tutorial.md' => 'manual/tutorial',
 	'docs/read-models.md' => 'queue/rebuilding');
 like(slurp_file("$root/test/t/$elsewhere{$_}.pl"), qr/\Q$_\E/, "$_ is tested by t/$elsewhere{$_}.pl") foreach sort keys %elsewhere;
@@ -237,7 +236,8 @@ my %only = map { $_ => 1 } @ARGV;
 foreach my $page (grep { m{^(README\.md|docs/(?!reference))} && !$elsewhere{$_} && (!%only || $only{$_}) } @pages)
 {
 	my $default = lc(($page =~ m{([^/]+)\.md$})[0]) =~ tr/-/_/r;
-	my @blocks = blocks($page);
+	# t/manual/uninstalling.pl runs the steps that remove the extension.
+	my @blocks = blocks_in($page, page_text($page) =~ s/^## Uninstalling\n.*//msr);
 
 	%made = ();
 	foreach my $block (@blocks)

@@ -9,7 +9,7 @@ use OutboxSql;
 use OutboxTest;
 use Test::More;
 
-my ($template) = page_text('docs/subjects.md') =~ /SET (outbox\.subject_template = '[^']+')/;
+my ($template) = page_text('docs/streams.md') =~ /SET (outbox\.subject_template = '[^']+')/;
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => "$template\noutbox.retry_max_delay = 200ms");
 my @blocks = map { $_->{text} } map { blocks("docs/$_.md") } qw(read-models reference/subscriptions monitoring);

@@ -36,7 +36,7 @@ sub nats_user
 }
 
 # With aggregate ids in the subjects, an old nats-server is slow to fill a queue that has a filter.
-my ($recommended) = printed('subjects.md', qr/subject_template/) =~ /'outbox([.].*)'/;
+my ($recommended) = printed('streams.md', qr/subject_template/) =~ /'outbox([.].*)'/;
 like(printed('managed.md', qr/sidecar of $_/), qr/'$_\Q$recommended\E'/, "$_ has the recommended template")
   foreach qw(shop shipping);
 

@@ -11,18 +11,18 @@ use Test::More;
 
 my ($start) = page_text('README.md') =~ /^## (.*?)^## /ms;
 
-like($start, qr{scripts/demo.*docker compose up.*\(#install\)}s, 'the README begins with the three ways in');
+like($start, qr{scripts/demo.*docker compose up.*\(docs/install\.md\)}s, 'the README begins with the three ways in');
 like($start, qr{\(docs/tutorial\.md\).*\(docs/README\.md#read-these-first\)},
 	"and leads to the tutorial, and to the index's list of first pages");
 
 my $page = page_text('docs/tutorial.md');
-my ($recommended) = page_text('docs/subjects.md') =~ /SET outbox\.subject_template = 'outbox([^']+)'/
+my ($recommended) = page_text('docs/streams.md') =~ /SET outbox\.subject_template = 'outbox([^']+)'/
   or die 'no template is recommended';
 my ($subject) = $page =~ /on the subject `([^`]+)`/;
 
 like($page, qr/subject_template = '$_\Q$recommended\E'/, "$_ has the recommended template") foreach qw(shop billing);
 like($page, qr/\]\($_\.md\)/, "the tutorial leads on to $_.md") foreach qw(dotnet python typescript);
-like(page_text('docs/reference/direct-consumers.md'),
+like(page_text('docs/reference/inbox.md'),
 	qr/durable.*NestJS/, 'a direct consumer is told to be durable, and of a transport that is not');
 
 # As after the README's first steps or the demo, another database has already published with the default template.

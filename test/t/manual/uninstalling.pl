@@ -1,20 +1,21 @@
-# The steps of docs/lifecycle.md remove either edition, also from a migration. The application's tables work on.
+# The steps of docs/install.md remove either edition, also from a migration. The application's tables work on.
 
 use strict;
 use warnings;
 
-use OutboxDocs;
+use OutboxDocs qw(:DEFAULT blocks_in);
 use OutboxMigrations qw(statement_for);
 use OutboxSource;
 use OutboxTest;
 use Test::More;
 
+my ($steps) = page_text('docs/install.md') =~ /^## Uninstalling$(.*)/ms or die 'the page has no such section';
 my ($flush, $drop_extension, $flush_kit, $drop_functions, $drop_kit, @untested) =
-  map { $_->{text} } blocks('docs/lifecycle.md');
+  map { $_->{text} } blocks_in('docs/install.md', $steps);
 my ($check) = grep { /RAISE/ } map { $_->{text} } blocks('docs/schema-migrations.md');
-my ($only_own) = page_text('docs/lifecycle.md') =~ /`(AND .*?)`/;
+my ($only_own) = $steps =~ /`(AND .*?)`/;
 
-is(scalar(@untested), 0, 'this file knows all examples of the page');
+is(scalar(@untested), 0, 'this file knows all examples of the section');
 
 my $nats = OutboxNats->start;
 my $node = new_cluster('main', nats => $nats, extra => 'max_worker_processes = 16');

@@ -92,9 +92,9 @@ has_effects([ @handled, @later, @earlier ], 'which brings them, and repeats no e
 
 # ---------------------------------------------------------- a new subject template
 
-like(page_text('docs/subjects.md'), qr/Pause and let consumers catch up.*before you change it/,
+like(page_text('docs/streams.md'), qr/Pause and let consumers catch up.*before you change it/,
 	'a new template needs a pause');
-my ($template) = page_text('docs/subjects.md') =~ /SET outbox\.subject_template = ('[^']+')/;
+my ($template) = page_text('docs/streams.md') =~ /SET outbox\.subject_template = ('[^']+')/;
 
 sql('TRUNCATE effects');
 change_filter('outbox.order.*.placed');

@@ -1,4 +1,4 @@
-# The calls of a library, with the statements of docs/library-authors.md. Each group of them has one Sync.
+# The calls of a library, with the statements of clients/library-authors.md. Each group of them has one Sync.
 # The login "service" has no rights of its own, and becomes "app" by its setting of the role.
 use strict;
 use warnings;
@@ -11,7 +11,7 @@ use OutboxTest;
 use Test::More;
 
 my $TRACE = '00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01';
-my @printed = grep { $_->{language} ne 'json' } blocks('docs/library-authors.md');
+my @printed = grep { $_->{language} ne 'json' } blocks('clients/library-authors.md');
 my ($START, $RECEIVE, $BEGIN, $COMMIT, $FAIL, $TERMINATE, $RUNNING, $END_READ_ONLY) =
   map { $_->{text} =~ s/;\s*\z//r } @printed;
 my $node = queue_server(extra => 'outbox.workers = 0');

@@ -286,7 +286,7 @@ $nats->tool('publish', 'in.good', '{"n": 1}');
 $nats->tool('publish', 'in.bad', '{"n": 2}');
 fill($_) foreach qw(in_place dumped upgraded);
 sql_in('in_place', 'SET client_min_messages = error; CREATE PUBLICATION everything FOR ALL TABLES');
-my $steps = slurp_file("$ENV{OUTBOX_CHECKOUT}/docs/reference/older-updates.md");
+my $steps = slurp_file("$ENV{OUTBOX_CHECKOUT}/CHANGELOG.md");
 my ($for_publication) = $steps =~ /`(ALTER TABLE [^`]* REPLICA IDENTITY FULL)`/ or die 'the manual has no step for a publication';
 my ($for_indexes) = $steps =~ /^((?:SELECT format\('CREATE [A-Z ]*INDEX CONCURRENTLY.*\n)+)/m or die 'the manual has no recipe';
 sql_in('in_place', "$for_indexes$for_publication") if $release eq '1.0.0';

@@ -130,7 +130,7 @@ foreach my $denied (qw(STREAM.INFO CONSUMER.CREATE CONSUMER.MSG.NEXT))
 	$nats->restart;
 	alter_system($node, "outbox.nats_url = 'nats://outbox:secret\@127.0.0.1:" . $nats->port . "'");
 	wait_for_query($node, $db, q{SELECT current_setting('outbox.nats_url') ~ '@'}) or die 'the setting is not in force';
-	fails('repair => true', qr/^42501 could not verify stream "OUTBOX": .*Permissions Violation.*\Q$denied\E.*docs\/verify\.md/si, "without $denied, the error names it");
+	fails('repair => true', qr/^42501 could not verify stream "OUTBOX": .*Permissions Violation.*\Q$denied\E.*docs\/recovery\.md/si, "without $denied, the error names it");
 }
 $nats->stop;
 fails('', qr/^38000 could not verify stream "OUTBOX": could not connect/, 'without a server, there is an error');

@@ -3,7 +3,7 @@
 # doesn't answer. Whatever becomes of their database, of the extension, of the
 # server and of the broker: they are never in the way, they leave no noise in the
 # log, and they are back by themselves. (The relay alone: relays_come_and_go.pl, crash.pl, launcher.pl,
-# fast_shutdown.pl, killed_postmaster.pl; docs/lifecycle.md has the table of all situations.)
+# fast_shutdown.pl, killed_postmaster.pl; docs/workers.md has the table of all situations.)
 
 use strict;
 use warnings;

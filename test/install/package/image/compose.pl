@@ -12,7 +12,7 @@ use Test::More;
 
 my $tutorial = read_text('docs/tutorial.md');
 my ($up, $psql, $stop_nats, $start_nats) = $tutorial =~ /`(docker compose [^`]+)`/g;
-my ($profile) = read_text('docs/containers.md') =~ /^## The kit and a sidecar\n(.*?)^## /ms;
+my ($profile) = read_text('docs/install.md') =~ /^### The kit and a sidecar\n(.*?)^### /ms;
 my ($up_managed, $enqueue, $show, $down_managed) = $profile =~ /(docker compose [^`\n]+)/g;
 
 sub sql { return compose("$psql -XqAt -v ON_ERROR_STOP=1", $_[0]) }

@@ -1,6 +1,6 @@
 package pgoutbox.internal.core;
 
-/** The statements of docs/library-authors.md. The driver sends those of one text in one round trip. */
+/** The statements of clients/library-authors.md. The driver sends those of one text in one round trip. */
 public final class Sql {
     public static final String MAY_LISTEN = "SELECT outbox.may_listen()";
     public static final String ROLE_AS_LITERAL = "SELECT quote_literal(current_user)";
