@@ -88,6 +88,25 @@ cpu_us() {
 	awk -v hz="$(getconf CLK_TCK)" '{ sub(/.*\) /, ""); print ($12 + $13) * 1000000 / hz }' "/proc/$1/stat" 2>/dev/null || echo 0
 }
 
+# family_of PID: prints the process and its descendants.
+family_of() {
+	local child children
+	echo "$1"
+	children=$(cat "/proc/$1/task/$1/children" 2>/dev/null) || true
+	for child in $children; do
+		family_of "$child"
+	done
+}
+
+# family_files PID FILE: prints that file of /proc for each of them that still runs.
+family_files() { family_of "$1" | sed "s,.*,/proc/&/$2," | xargs cat 2>/dev/null || true; }
+
+# family_cpu_us PID: as cpu_us, with the descendants, also those that have ended.
+family_cpu_us() {
+	family_files "$1" stat | awk -v hz="$(getconf CLK_TCK)" '{ sub(/.*\) /, ""); ticks += $12 + $13 + $14 + $15 }
+		END { printf "%.0f\n", ticks * 1000000 / hz }'
+}
+
 memory_kb() { sed -n "s/^$2:[^0-9]*\([0-9]*\) kB/\1/p" "/proc/$1/status"; }
 
 # watch_memory PID FILE [SECONDS]: until the process or the watcher ends, keeps in FILE the

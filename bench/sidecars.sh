@@ -8,11 +8,14 @@ IDLE_SECONDS=10
 
 root_of() { [ "$1" != release ] || echo "$WORK/before"; }
 
-# source_cpu_ns SIDE: what the sidecar's session has used on the source.
-source_cpu_ns() {
+# sessions_cpu_ns CONDITION: what these processes of pg_stat_activity have used.
+sessions_cpu_ns() {
 	sql -c "SELECT sum(split_part(pg_read_file(format('/proc/%s/schedstat', pid)), ' ', 1)::bigint)
-		FROM pg_stat_activity WHERE usename = 'sidecar' AND datname = '$1'"
+		FROM pg_stat_activity WHERE $1"
 }
+
+# source_cpu_ns SIDE: what the sidecar's session has used on the source.
+source_cpu_ns() { sessions_cpu_ns "usename = 'sidecar' AND datname = '$1'"; }
 
 # source_counters SIDE: prints the time in nanoseconds, that CPU time, and the bytes that the source has sent to the
 # sidecar and received from it.
@@ -76,23 +79,17 @@ start_warm() {
 # at_sidecar NAME COMMAND...: in the database of a sidecar that deploy has started.
 at_sidecar() { PGHOST=$WORK/$1 PGPORT=5432 PGDATABASE=postgres "${@:2}"; }
 
-# all_cpu_us SIDE: what the sidecar's session on the source, the sidecar's server and NATS have used.
-all_cpu_us() {
-	local postmaster pid used
-	used=$(($(source_cpu_ns "$1") / 1000))
-	read -r postmaster <"$(at_sidecar "$1" sql -c 'SHOW data_directory')/postmaster.pid"
-	for pid in "$NATS_PID" "$postmaster" $(<"/proc/$postmaster/task/$postmaster/children"); do
-		used=$((used + $(cpu_us "$pid")))
-	done
-	echo "$used"
-}
+bridge_pid() { at_sidecar "$1" sql -c "SELECT pid FROM pg_stat_activity WHERE backend_type = 'outbox bridge'"; }
+
+# all_cpu_us SIDE: what the sidecar's session on the source, the sidecar and NATS have used.
+all_cpu_us() { echo $(($(source_cpu_ns "$1") / 1000 + $(family_cpu_us "${pids[$1]}") + $(cpu_us "$NATS_PID"))); }
 
 # drain_version SIDE: the bridge's worker is stopped while the backlog grows. The time counts as in drain_side.
 drain_version() {
 	local worker before end
 	fresh_stream
 	start_version "$1" 0
-	worker=$(at_sidecar "$1" sql -c "SELECT pid FROM pg_stat_activity WHERE backend_type = 'outbox bridge'")
+	worker=$(bridge_pid "$1")
 	kill -STOP "$worker"
 	enqueue_numbered "$1" "$backlog"
 	before=$(all_cpu_us "$1")

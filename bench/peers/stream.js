@@ -68,6 +68,12 @@ async function committedEvents() {
 const option = name => rest.includes(name) ? rest[rest.indexOf(name) + 1] : undefined
 const at = (sorted, share) => Math.round(sorted[Math.floor((sorted.length - 1) * share)] ?? 0)
 
+/* By default, Debezium sends the payload as a string beside its schema. */
+function eventOf(message) {
+	const body = message.json()
+	return body.schema ? JSON.parse(body.payload) : body
+}
+
 async function check() {
 	const committed = await committedEvents()
 	const commits = option('--log') ? readCommits(option('--log'), Number(option('--warm-up') ?? 0)) : new Map()
@@ -84,7 +90,7 @@ async function check() {
 	const messages = await (await jetstream(connection).consumers.get(STREAM)).consume({ max_messages: 5000 })
 	if (left > 0)
 		for await (const message of messages) {
-			const { aggregate, number, key } = message.json()
+			const { aggregate, number, key } = eventOf(message)
 			const time = Number(BigInt(message.info.timestampNanos) / 1000n)
 			first ??= time
 			gap = Math.max(gap, time - (last ?? time))

@@ -327,9 +327,20 @@ set_up_bridge() {
 	sql -c 'CREATE ROLE owner LOGIN' -c 'CREATE ROLE sidecar LOGIN'
 }
 
+# Prepares what "stream" and "send" need.
+set_up_clients() {
+	quietly npm --prefix "$WORK/src/bench/peers" ci --ignore-scripts --no-audit --no-fund --loglevel=error
+	cat >"$WORK/event.sql" <<-SQL
+		\set id random(0, $AGGREGATES - 1)
+		\set n :n + 1
+		WITH changed AS (UPDATE bench.aggregate SET events = events + 1 WHERE id = :id RETURNING id, events)
+		SELECT peer.enqueue(id::text, bench.payload(id, events, :client_id || '.' || :n)) FROM changed;
+	SQL
+}
+
 # set_up_sides EVENTS: the large source keeps so many published events.
 set_up_sides() {
-	quietly npm --prefix "$peers" ci --ignore-scripts --no-audit --no-fund --loglevel=error
+	set_up_clients
 	sql -c 'CREATE DATABASE polling'
 	set_up_side polling polling.sql
 	new_source cost
@@ -342,12 +353,6 @@ set_up_sides() {
 	on alone sql -c 'CREATE EXTENSION outbox'
 	set_up_side alone outbox.sql
 	set_up_business cost alone
-	cat >"$WORK/event.sql" <<-SQL
-		\set id random(0, $AGGREGATES - 1)
-		\set n :n + 1
-		WITH changed AS (UPDATE bench.aggregate SET events = events + 1 WHERE id = :id RETURNING id, events)
-		SELECT peer.enqueue(id::text, bench.payload(id, events, :client_id || '.' || :n)) FROM changed;
-	SQL
 }
 
 # It must reach its source when it stops, so that the next sidecar need not wait for its lease.

@@ -22,8 +22,8 @@ my @sections = map { basename($_, '.sh') } @files;
 my %has_place = map { $_ => 1 } qw(queues queues-single queues-latency queues-floor queues-batches queues-shared
   python-rates python-shared);
 my @of_clients = grep { !$has_place{$_} } map { m{^clients/.*/(.*)\.sh$} } @files;
-my @on_page = (qw(peers peers-replicas peers-load drain replicas latency enqueue writers subscribe queues capture
-	bridge bridge-capture bridge-queues replay requests depth dotnet dotnet-queues), @of_clients);
+my @on_page = (qw(peers peers-replicas peers-load debezium drain replicas latency enqueue writers subscribe queues
+	capture bridge bridge-capture bridge-queues replay requests depth dotnet dotnet-queues), @of_clients);
 
 make_path(map { "$root/$_" } 'scripts/lib', 'clients/dotnet', map { dirname($_) } @files);
 copy("$checkout/bench/$_", "$root/bench") or die "$_: $!"
