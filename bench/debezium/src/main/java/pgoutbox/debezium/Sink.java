@@ -97,7 +97,8 @@ public final class Sink {
                 DebeziumEngine.create(Json.class, Json.class, Json.class)
                         .using(settings)
                         .notifying(batches(this::publishJson));
-            case "string" -> DebeziumEngine.create(Connect.class).using(settings).notifying(batches(this::publishString));
+            case "string" ->
+                DebeziumEngine.create(Connect.class).using(settings).notifying(batches(this::publishString));
             default -> throw new IllegalArgumentException("sink.format is json or string, not " + format);
         };
     }
