@@ -4,7 +4,6 @@
 use strict;
 use warnings;
 
-use List::Util qw(max min);
 use OutboxDocs;
 use OutboxNode;
 use Test::More;
@@ -16,7 +15,12 @@ like(page_text('docs/install.md'), qr/^#.*replaces.*\n.*shared_preload_libraries
 	'the install warns before it replaces the libraries');
 like($readme, qr/`--schema-only`[^.]* at once/, 'a restore without data needs no arm()');
 like($readme, qr/dead letter.*\s+.*later events.*wait/, 'later events wait for a dead letter');
-like($readme, qr/other relays.* in Node/, 'the other relays are in Node');
+like($readme, qr/relay.* in Node/, 'the other relay is in Node');
+
+# The tests of the Python library run the guide's code.
+my ($handler) = grep { $_->{language} eq 'python' } blocks('README.md');
+is_deeply([ grep { index(page_text('docs/python.md'), $_) < 0 } split(/\n/, $handler->{text}) ],
+	[], "the README's handler is that of the guide");
 
 my %changes = page_text('CHANGELOG.md') =~ /^## ([\d.]+),[^\n]*(.*?)(?=^## |\z)/msg;
 
@@ -64,47 +68,18 @@ sub medians_of
 	return %medians;
 }
 
-foreach my $row (
-	[ 'events per second from a backlog', 'peers', 0, \&max, 1000 ],
-	[ 'CPU time per event of that backlog', 'peers', 1, \&min, 1 ],
-	[ 'median latency at 500', 'peers', 2, \&min, 0.01 ],
-	[ 'median latency when writers try 5,000', 'peers-load', 1, \&min, 0.01 ],
-	[ 'transactions per second that they reach', 'peers-load', 0, \&max, 100 ],
-	[ 'CPU time per event at that load', 'peers-load', 3, \&min, 1 ])
-{
-	my ($label, $section, $column, $best, $rounded_to) = @$row;
-	my %medians = medians_of($section);
-	my @others = map { $medians{$_}[$column] // () } grep { !/^outbox/ } keys %medians;
-	my ($ours, $theirs) = map { tr/,//dr } $readme =~ /^\| $label[^|]*\| ([\d.,]+)[^|]*\| ([\d.,]+)/m;
-
-	cmp_ok(abs($ours - $medians{outbox}[$column]), '<=', $rounded_to / 2, "$label: outbox");
-	cmp_ok(abs($theirs - $best->(@others)), '<=', $rounded_to / 2, "$label: the best other relay");
-}
-
 my %bridge = medians_of('bridge');
-my ($of_kit) = $readme =~ /^With the \[kit\]\S+(.*?)\n\n/ms or die 'the README has no figures of the kit';
-my @pairs = map { tr/,//dr } $of_kit =~ /([\d.,]+)[^\d]* instead of (\d[\d.,]*\d)/g;
+my @compared = ('the extension, without a bridge', 'the kit and the bridge', 'a plain table and a polling relay');
 
-foreach my $row ([ "the writer's CPU time", 0, 1 ], [ 'the drain', 1, 1000 ], [ 'the latency', 2, 0.01 ])
+foreach my $row (
+	[ 'events per second from a backlog', 1, 1000 ],
+	[ 'median latency', 2, 0.01 ],
+	[ "CPU time of the writer's transaction", 0, 1 ])
 {
 	my ($label, $column, $rounded_to) = @$row;
+	my ($cells) = $readme =~ /^\| $label[^|]*(.*)/m or die "the README has no row for $label";
+	my @stated = map { tr/,//dr } $cells =~ /([\d.,]+)/g;
 
-	foreach my $edition ('the kit and the bridge', 'the extension, without a bridge')
-	{
-		cmp_ok(abs(shift(@pairs) - $bridge{$edition}[$column]), '<=', $rounded_to / 2, "$label: $edition");
-	}
-}
-
-my ($queues) = page_text('bench/RESULTS.md') =~ /^## queues: (.*?)^## /ms;
-foreach my $row (
-	[ 'this commit', qr/An event takes ([\d.]+) ms/, 1 ],
-	[ 'single messages', qr/A queue handles ([\d,]+) events/, 100 ],
-	[ 'batches of 500', qr/ ([\d,]+) in batches/, 100 ])
-{
-	my ($label, $in_readme, $rounded_to) = @$row;
-	my ($measured) = $queues =~ /^\| $label \| ([\d.]+)/m;
-	my ($stated) = map { tr/,//dr } $readme =~ $in_readme;
-
-	cmp_ok(abs($stated - $measured), '<=', $rounded_to / 2, "the way to a handler: $label");
+	cmp_ok(abs(shift(@stated) - $bridge{$_}[$column]), '<=', $rounded_to / 2, "$label: $_") foreach @compared;
 }
 done_testing();
