@@ -6,7 +6,7 @@
 #   defaults     Debezium without them, in the first round only
 #   extension    the extension
 #   kit          the kit, and outbox-sidecar with its default settings
-#   libnats      no database: the limit of a drain
+#   libnats      no database: a drain with acknowledgements, and one without as "unacked", the limit of nats-server
 #
 # A product's database has its name, and its figures are named PRODUCT_FIGURE.
 
@@ -173,12 +173,12 @@ drain_backlog() {
 	record "$2_rate" "$(value_of per_s "$line")"
 }
 
-# drain_by_libnats NAME full|none
+# drain_by_libnats NAME OPTION...
 drain_by_libnats() {
 	local nats
 	fresh_stream
 	nats=$(cpu_us "$NATS_PID")
-	time_limit --stream OUTBOX --count "$BACKLOG" --window "$WINDOW" --headers "$2"
+	time_limit --stream OUTBOX --count "$BACKLOG" --window "$WINDOW" "${@:2}"
 	record_per_event "$1_nats_us" $(($(cpu_us "$NATS_PID") - nats))
 	record_per_event "$1_cpu_us" "$cpu"
 	record_bytes "$1"
@@ -253,10 +253,20 @@ measure_product() {
 	stop_postgres
 }
 
+measure_libnats() {
+	if has_row drain; then
+		drain_by_libnats libnats --headers full
+		drain_by_libnats unacked --headers full --unacked
+	fi
+	if has_row equal; then
+		drain_by_libnats libnats_bare --headers none
+		drain_by_libnats unacked_bare --headers none --unacked
+	fi
+}
+
 take_product_turn() {
 	if [ "$1" = libnats ]; then
-		! has_row drain || drain_by_libnats libnats full
-		! has_row equal || drain_by_libnats libnats_bare none
+		measure_libnats
 	elif [[ $1 != defaults || $round = 1 ]]; then
 		measure_product "$1"
 	fi
@@ -269,7 +279,7 @@ is_recorded() { [ -n "${figures[$1]:-}" ]; }
 # Records NAME_FIGURE_ratio for each figure that tuned Debezium has too.
 record_debezium_ratios() {
 	local name figure
-	for name in defaults {extension,kit,libnats}{,_bare} "${READ_INTERVALS[@]/#/kit_}"; do
+	for name in defaults {extension,kit,libnats,unacked}{,_bare} "${READ_INTERVALS[@]/#/kit_}"; do
 		for figure in rate bytes cpu_us nats_us mb p50_ms p99_ms percent whole_percent commits; do
 			if is_recorded "${name}_$figure" && is_recorded "debezium_$figure"; then
 				record_ratios "${name}_${figure}_ratio" "${name}_$figure" "debezium_$figure"
@@ -302,6 +312,7 @@ label_of() {
 		debezium) echo 'Debezium, tuned' ;;
 		defaults) echo 'Debezium, defaults (one round)' ;;
 		libnats*) echo 'no relay: libnats alone' ;;
+		unacked*) echo 'the same, without acknowledgements' ;;
 		kit_[0-9]*) echo "the kit, reading every ${1#kit_} ms" ;;
 		*) echo "the ${1%_bare}" ;;
 	esac
@@ -368,11 +379,11 @@ report_debezium() {
 			private memory, in the database and outside, plus a sidecar's shared memory.
 
 		TEXT
-		drain_table 'debezium defaults extension kit libnats'
+		drain_table 'debezium defaults extension kit libnats unacked'
 	fi
 	if has_row equal; then
 		printf '\n%s\n\n' "**A backlog with messages of equal size.** Both editions have \`outbox.envelope = 'bare'\`."
-		drain_table 'debezium extension_bare kit_bare libnats_bare'
+		drain_table 'debezium extension_bare kit_bare libnats_bare unacked_bare'
 	fi
 	if has_row latency; then
 		cat <<-TEXT
