@@ -41,7 +41,7 @@ jobs:
         with:
           fetch-depth: 0
           persist-credentials: false
-      # The tests get docker-compose, actionlint, Go, Python and Node.js with it, and the matrix gets PostgreSQL 16.
+      # The tests get docker-compose, actionlint, Go, Python, Node.js and a JDK 21 with it, and the matrix gets PostgreSQL 16.
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

@@ -45,3 +45,22 @@ build_client() {
 	# shellcheck source=/dev/null
 	[ ! -e "$ROOT/clients/$1/tasks/build.sh" ] || . "$ROOT/clients/$1/tasks/build.sh"
 }
+
+# Builds the real Debezium in the checkout's copy, and exports OUTBOX_DEBEZIUM as its command. It needs a newer JDK than
+# the client for Java, whose build has chosen Maven's repository. conda-forge has one for a machine that lacks it.
+build_debezium() {
+	local run=$WORK/src/bench/debezium/run missing
+	export OUTBOX_DEBEZIUM_JDK=${JAVA_HOME:-}
+	if [ -n "$("${AS_POSTGRES[@]}" "$run" --check)" ] && command -v micromamba >/dev/null &&
+		conda_create jdk openjdk=21; then
+		OUTBOX_DEBEZIUM_JDK=$WORK/conda/jdk/lib/jvm
+	fi
+	missing=$("${AS_POSTGRES[@]}" JAVA_HOME="$OUTBOX_DEBEZIUM_JDK" "$run" --check)
+	if [ -n "$missing" ]; then
+		go_on_without "$missing, for the test with Debezium"
+		return
+	fi
+	quietly "${AS_POSTGRES[@]}" JAVA_HOME="$OUTBOX_DEBEZIUM_JDK" env -C "$WORK" "$run" --build ||
+		die 'could not build Debezium. OUTBOX_TEST_WITHOUT=java leaves it out.'
+	export OUTBOX_DEBEZIUM=$run
+}

@@ -16,9 +16,8 @@ build_java() {
 		mvn --batch-mode --no-transfer-progress "-Dmaven.repo.local=$OUTBOX_MAVEN_REPOSITORY" -Ptap -DskipTests package
 }
 
-# tasks/lint has a build of its own.
-# shellcheck disable=SC2154 # scripts/test sets tap_files.
-if [ -n "$(runs_needing java "${tap_files[@]}")" ]; then
-	choose_maven_repository
+choose_maven_repository
+# tasks/lint has a build of its own, and a file that only says "# Needs java" does not use the library.
+if tap_needs '^needs_java'; then
 	build_java || die 'could not build the library for Java. OUTBOX_TEST_WITHOUT=java leaves it out.'
 fi

@@ -1,55 +1,75 @@
-# The manual's steps from Debezium lose, repeat and reorder no event while the application writes, in both editions.
-# A slot of pgoutput stands in for the connector. lint() names a slot that is left behind.
+# The manual's steps from the real Debezium lose and reorder no event, in both editions. The application writes all the
+# time, some of its transactions span the adoption, and Debezium is behind.
+#
+# Needs java: scripts/test builds bench/debezium with Maven.
 
 use strict;
 use warnings;
 
-use IO::Socket::INET;
+use IPC::Run;
 use JSON::PP;
-use OutboxBridge;
+use List::Util qw(uniq);
 use OutboxDocs;
 use OutboxPsql;
+use OutboxSidecar;
 use OutboxSource;
 use OutboxTest;
+use PostgreSQL::Test::Utils;
 use Test::More;
 
+plan skip_all => 'no build of Debezium: scripts/test makes it, with a JDK 21 and Maven' if !$ENV{OUTBOX_DEBEZIUM};
+
 my $STREAM = 'DebeziumStream';
-my $node = new_cluster('main', extra => "wal_level = logical\nmax_worker_processes = 16", create_extension => 0);
-my ($nats, $db, $relay_db);
+my $PAGE = 'docs/reference/frameworks.md';
+my ($recipe) = page_text($PAGE) =~ /^## Debezium\n(.*?)^## /ms or die 'the page has no recipe';
+my $node = new_cluster('main', create_extension => 0,
+	extra => "wal_level = logical\nlisten_addresses = '127.0.0.1'\nlog_statement = none\nmax_worker_processes = 16");
+my ($nats, $db, $folder, $debezium, $sidecar);
 
 sub in_source { return $node->safe_psql($db, $_[0]) }
 
-# Returns the one block of the recipe that has these words.
+# Returns the one block of the recipe that has these words, for this database.
 sub documented
 {
 	my ($words) = @_;
-	my @found = grep { index($_, $words) >= 0 } map { $_->{text} } blocks('docs/reference/frameworks.md');
+	my @found = grep { index($_, $words) >= 0 } map { $_->{text} } blocks($PAGE);
 
 	die "the page has no single block with $words" if @found != 1;
-	return $found[0];
+	return $found[0] =~ s/DATABASE shop/DATABASE $db/gr;
 }
 
 # --- the application
 
-# An order's events are numbered by its version. Like Debezium's examples, a writer deletes its row at once.
+# Like Debezium's examples, a writer deletes its row at once. The journal keeps the ids of the committed events.
+# A writer leaves a locked order alone, so a long transaction stops no other.
 my $APPLICATION = <<'SQL';
 CREATE TABLE orders (id int PRIMARY KEY, version int DEFAULT 0);
-INSERT INTO orders SELECT generate_series(0, 4);
+INSERT INTO orders SELECT generate_series(1, 10);
 CREATE TABLE outboxevent (id uuid PRIMARY KEY, aggregatetype text, aggregateid text, type text, payload jsonb);
+CREATE TABLE journal (id uuid PRIMARY KEY, order_id int, version int);
 CREATE TABLE closed (id int PRIMARY KEY);
-CREATE PROCEDURE announce(order_id int) LANGUAGE sql AS $$
-	INSERT INTO outboxevent
-	SELECT md5(o::text)::uuid, 'order', id, 'changed', to_jsonb(o) FROM orders o WHERE id = order_id;
-	DELETE FROM outboxevent WHERE aggregateid = order_id::text $$;
+CREATE FUNCTION take_order() RETURNS int LANGUAGE sql AS $$
+	UPDATE orders SET version = version
+	WHERE id = (SELECT id FROM orders ORDER BY random() LIMIT 1 FOR UPDATE SKIP LOCKED) RETURNING id $$;
+CREATE FUNCTION change(order_id int) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+	event_id uuid := gen_random_uuid();
+	changed orders;
+BEGIN
+	UPDATE orders SET version = version + 1 WHERE id = order_id RETURNING * INTO STRICT changed;
+	INSERT INTO journal VALUES (event_id, order_id, changed.version);
+	INSERT INTO outboxevent VALUES (event_id, 'order', order_id, 'changed', to_jsonb(changed));
+	DELETE FROM outboxevent WHERE id = event_id;
+END $$;
 CREATE PROCEDURE write() LANGUAGE plpgsql AS $$
 DECLARE
 	order_id int;
 BEGIN
 	WHILE NOT EXISTS (TABLE closed) LOOP
-		order_id := 1 + floor(random() * 4);
-		UPDATE orders SET version = version + 1 WHERE id = order_id;
-		CALL announce(order_id);
-		PERFORM pg_sleep(0.01);
+		order_id := take_order();
+		CONTINUE WHEN order_id IS NULL;
+		PERFORM change(order_id) FROM generate_series(0, floor(random() * 3)::int);
+		PERFORM pg_sleep(random() * 0.03);
 		IF random() < 0.1 THEN ROLLBACK; ELSE COMMIT; END IF;
 	END LOOP;
 END $$
@@ -57,94 +77,43 @@ SQL
 
 sub start_session
 {
-	my ($query) = @_;
-	my $session = OutboxPsql::session($node, user => 'app', database => $db);
+	my ($query, $role) = @_;
+	my $session = OutboxPsql::session($node, user => $role // 'app', database => $db);
 
 	$session->start($query);
 	return $session;
 }
 
+# Returns the output of the session's query.
 sub finish_session
 {
 	my ($session) = @_;
-	my (undef, $error) = $session->finish;
+	my ($output, $error) = $session->finish;
 
 	die $error if $error;
-	return;
+	return $output;
 }
+
+sub continue_session
+{
+	my ($session, $query) = @_;
+
+	$session->start($query);
+	return finish_session($session);
+}
+
+sub written { return in_source('SELECT count(*) FROM journal') }
 
 sub let_it_write
 {
-	my $written = in_source('SELECT sum(version) FROM orders');
-
-	wait_for_query($node, $db, "SELECT sum(version) >= $written + 50 FROM orders");
-	return;
-}
-
-# --- the connector
-
-# Returns the columns of each row that the slot has for the table.
-sub read_slot
-{
-	my ($table, @rows);
-	my $changes = in_source(q{
-		SELECT encode(data, 'hex') FROM pg_logical_slot_get_binary_changes('debezium', NULL, NULL,
-			'proto_version', '1', 'publication_names', 'dbz_publication')});
-
-	foreach my $change (map { pack('H*', $_) } split(/\n/, $changes))
-	{
-		my ($kind, $oid, $rest) = unpack('a N a*', $change);
-
-		$table = $oid if $kind eq 'R' && $rest =~ /^public\0outboxevent\0/;
-		push @rows, [ unpack('x n/(x N/a)', $rest) ] if $kind eq 'I' && $oid == ($table // 0);
-	}
-	return @rows;
-}
-
-# Publishes the slot's rows in Debezium's default format, and returns their number.
-sub run_connector
-{
-	my @rows = read_slot();
-	my $expected = $nats->info($STREAM)->{messages} + @rows;
-	my $socket = IO::Socket::INET->new(PeerAddr => '127.0.0.1', PeerPort => $nats->port) or die "no NATS: $!";
-
-	print $socket qq{CONNECT {"verbose":false,"headers":true}\r\n};
-	foreach my $row (@rows)
-	{
-		my ($id, $aggregate_type, undef, undef, $payload) = @$row;
-		my ($header, $body) = map { encode_json({ schema => { type => 'string' }, payload => $_ }) } $id, $payload;
-		my $head = "NATS/1.0\r\nid: $header\r\n\r\n";
-
-		printf $socket "HPUB outbox.event.%s %d %d\r\n%s\r\n",
-		  $aggregate_type, length($head), length($head . $body), $head . $body;
-	}
-	wait_until(60, sub { $nats->info($STREAM)->{messages} >= $expected });
-	return scalar(@rows);
-}
-
-# --- the move
-
-sub slots_in_lint { return in_source(q{SELECT object FROM outbox.lint() WHERE object ~ 'slot'}) }
-
-sub prepare
-{
-	my ($published) = @_;
-
-	$nats = OutboxNats->start;
-	$nats->tool('create', $STREAM, 'outbox.event.>');
-	in_source('GRANT CREATE ON SCHEMA public TO app');
-	source_sql($node, 'app', $APPLICATION, $db);
-	in_source("CREATE PUBLICATION dbz_publication FOR $published;
-		SELECT pg_create_logical_replication_slot('debezium', 'pgoutput')");
-	$node->safe_psql($relay_db,
-		"ALTER DATABASE $relay_db SET outbox.nats_url = '" . $nats->url . "'; CREATE EXTENSION outbox");
+	wait_for_query($node, $db, 'SELECT count(*) >= ' . (written() + 300) . ' FROM journal');
 	return;
 }
 
 sub start_writers
 {
 	in_source('DELETE FROM closed');
-	my @writers = map { start_session('CALL write()') } 1 .. 3;
+	my @writers = map { start_session('CALL write()') } 1 .. 4;
 
 	let_it_write();
 	return @writers;
@@ -159,147 +128,279 @@ sub stop_writers
 	return;
 }
 
-sub pause_relay
+# --- Debezium
+
+sub debezium_log { return slurp_file("$folder/debezium.log") }
+sub show_debezium_log { return diag(substr(debezium_log(), -4000)) }
+sub in_stream { return $nats->info($STREAM)->{messages} }
+
+# Apart from its names and the outbox router, the connector has its defaults. A publication of one table usually comes
+# from the mode "filtered", which the recipe replaces: it reads pg_publication_tables in the session that then decodes,
+# so PostgreSQL caches the emptied publication, and applies it to the WAL from before the adoption.
+sub configure_debezium
 {
-	return $node->safe_psql($relay_db, documented('outbox.pause(') =~ s/DATABASE shop/DATABASE $relay_db/gr);
+	my ($published) = @_;
+	my ($advised_mode) = $recipe =~ /`publication\.autocreate\.mode=(\w+)`/;
+	my $mode = $published eq 'ALL TABLES' ? 'all_tables' : $advised_mode // 'filtered';
+
+	append_to_file("$folder/debezium.properties", <<"END");
+name=outbox
+connector.class=io.debezium.connector.postgresql.PostgresConnector
+offset.storage.file.filename=$folder/offsets
+database.hostname=127.0.0.1
+database.port=@{[ $node->port ]}
+database.user=debezium
+database.dbname=$db
+topic.prefix=shop
+plugin.name=pgoutput
+publication.autocreate.mode=$mode
+table.include.list=public.outboxevent
+transforms=outbox
+transforms.outbox.type=io.debezium.transforms.outbox.EventRouter
+sink.nats.url=@{[ $nats->url ]}
+END
+	return;
 }
 
-sub retire_connector
+sub start_debezium
+{
+	local $ENV{JAVA_HOME} = $ENV{OUTBOX_DEBEZIUM_JDK};
+	local $ENV{JAVA_OPTS} = '-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData -Xmx512m';
+
+	$debezium = IPC::Run::start([ $ENV{OUTBOX_DEBEZIUM}, "$folder/debezium.properties" ],
+		'<', '/dev/null', '>>', "$folder/debezium.log", '2>&1', init => \&OutboxNats::_die_with_parent);
+	wait_for_query($node, $db, q{SELECT count(*) = 1 FROM pg_stat_replication WHERE state IN ('catchup', 'streaming')},
+		explain => \&show_debezium_log);
+	return;
+}
+
+sub stop_debezium
+{
+	$debezium->signal('TERM');
+	$debezium->finish or die 'Debezium has failed: ' . debezium_log();
+	wait_for_query($node, $db, 'SELECT NOT active FROM pg_replication_slots');
+	return;
+}
+
+# Returns the writers, once their events flow through Debezium.
+sub start_application
+{
+	my ($database, $published) = @_;
+
+	($db, $folder, $nats) = ($database, PostgreSQL::Test::Utils::tempdir_short(), OutboxNats->start);
+	$nats->tool('create', $STREAM, 'outbox.event.>');
+	in_source('GRANT CREATE ON SCHEMA public TO app');
+	source_sql($node, 'app', $APPLICATION, $db);
+	in_source("CREATE PUBLICATION dbz_publication FOR $published");
+	in_source('ALTER PUBLICATION dbz_publication OWNER TO debezium') if $published ne 'ALL TABLES';
+	configure_debezium($published);
+	start_debezium();
+
+	my @writers = start_writers();
+	wait_until(60, sub { in_stream() > 0 }, \&show_debezium_log);
+	return @writers;
+}
+
+# --- the steps
+
+sub install_extension
+{
+	in_source("ALTER DATABASE $db SET outbox.nats_url = '@{[ $nats->url ]}'");
+	in_source(q{CREATE EXTENSION outbox; SELECT outbox.grant_producer('app')});
+	return;
+}
+
+sub start_sidecar
+{
+	append_to_file("$folder/sidecar.conf", '');
+	$sidecar = OutboxSidecar->start('--source', source_conninfo($node), '--nats', $nats->url,
+		'--data', "$folder/sidecar", '--config', "$folder/sidecar.conf");
+	wait_until(60, sub { sidecar_sql("$folder/sidecar", 'SELECT state FROM outbox.bridge_status') eq 'active' },
+		sub { diag($sidecar->log_text) });
+	return;
+}
+
+sub pause_extension { return in_source(documented('outbox.pause(')) }
+
+sub pause_kit
+{
+	my $step = documented('outbox.pause(');
+
+	source_sql($node, 'owner', $recipe =~ /`(SELECT outbox.source_confirm.*?)`/);
+	append_to_file("$folder/sidecar.conf", "$_\n") foreach $step =~ /ALTER DATABASE \w+ SET (.*);/g;
+	$sidecar->finish('TERM');
+	start_sidecar();
+	source_sql($node, 'owner', $step =~ s/ALTER DATABASE.*//gr);
+	wait_for_query($node, $db, q{SELECT state = 'done' FROM outbox.requests});
+	return;
+}
+
+# Two transactions have written their events, so the adoption waits for them. Three others have begun under the old
+# publication, and write their events under the new one.
+sub adopt_among_long_transactions
 {
 	my ($role) = @_;
+	my %early = map { $_ => start_session('BEGIN; SELECT change(take_order())') } qw(COMMIT ROLLBACK);
+	my @late = map { { session => start_session("BEGIN ISOLATION LEVEL $_->[0]"), end => $_->[1] } }
+	  [ 'READ COMMITTED', 'COMMIT' ], [ 'READ COMMITTED', 'ROLLBACK' ], [ 'REPEATABLE READ', 'COMMIT' ];
 
-	source_sql($node, $role, documented('pg_drop_replication_slot'), $db);
-	$node->safe_psql($relay_db, documented('outbox.resume('));
+	finish_session($_) foreach values %early, map { $_->{session} } @late;
+	$_->{order} = take_order_in($_->{session}) foreach @late;
+	let_it_write();
+
+	my $adoption = start_session(documented("adopt('outboxevent'"), $role);
+	wait_for_query($node, $db,
+		q{SELECT EXISTS (SELECT FROM pg_locks WHERE relation = 'outboxevent'::regclass AND NOT granted)});
+	continue_session($early{$_}, $_) foreach keys %early;
+	finish_session($adoption);
+
+	continue_session($_->{session}, "SELECT change($_->{order}); $_->{end}") foreach @late;
+	let_it_write();
 	return;
 }
 
-# Takes the steps as this role. $with_slot runs before the slot is dropped.
-sub move
+# Under REPEATABLE READ, that fails if another writer has just changed the order.
+sub take_order_in
 {
-	my ($role, $with_slot) = @_;
-	my @writers = start_writers();
+	my ($session) = @_;
 
-	run_connector();
-	pause_relay();
-	let_it_write();
+	while (1)
+	{
+		$session->start('SELECT take_order()');
+		my ($order, $error) = $session->finish;
 
-	# This transaction begins under the old publication, and writes its event under the new one.
-	my $open = start_session('BEGIN; UPDATE orders SET version = 1 WHERE id = 0');
-	finish_session($open);
-	source_sql($node, $role, documented("adopt('outboxevent'"), $db);
-	$open->start('CALL announce(0); COMMIT');
-	finish_session($open);
-	let_it_write();
+		return $order if !$error;
+		die $error if ($session->reports)[0]{C} ne '40001';
+		continue_session($session, 'ROLLBACK AND CHAIN');
+	}
+}
 
-	cmp_ok(run_connector(), '>', 0, 'the connector had rows left at the adoption');
-	$with_slot->() if $with_slot;
-	retire_connector($role);
-	let_it_write();
-	stop_writers(@writers);
+sub wait_for_handover
+{
+	my ($subject) = $recipe =~ /^3\. .*?`(.*?)`/m or die 'step 3 names no subject';
+
+	wait_until(60, sub { $nats->dump($STREAM, $subject) }, \&show_debezium_log);
+	unlike(debezium_log(), qr/\bERROR\b/, 'Debezium runs without errors');
 	return;
 }
 
-sub move_with_stopped_writers
+sub drop_slot_and_resume
 {
-	my @writers = start_writers();
+	my ($slot_role, $operator) = @_;
 
-	pause_relay();
-	stop_writers(@writers);
-	cmp_ok(run_connector(), '>', 0, 'the connector publishes the rows so far');
-	in_source(documented("adopt('outboxevent'") =~ s/ALTER PUBLICATION.*//r);
-	@writers = start_writers();
-	retire_connector('postgres');
-	stop_writers(@writers);
+	source_sql($node, $slot_role, documented('pg_drop_replication_slot'), $db);
+	source_sql($node, $operator, documented('outbox.resume('), $db);
+	let_it_write();
 	return;
+}
+
+# --- the consumer
+
+# Reads both forms of a message, as the recipe's table describes them.
+sub event_of
+{
+	my ($message) = @_;
+	my ($id, $body) = ($message->{headers}{id}, decode_json($message->{payload}));
+
+	return { %$body, event_id => $id, is_new => 1 } if !$body->{schema};
+	return { %{ decode_json($body->{payload}) }, event_id => decode_json($id)->{payload} };
+}
+
+sub check_none
+{
+	my ($name, @found) = @_;
+
+	local $Test::Builder::Level = $Test::Builder::Level + 1;
+	return is(scalar(@found), 0, $name) || diag("such as $found[0]");
 }
 
 sub check_stream
 {
 	is(in_source(q{SELECT outbox.flush('120 s')}), 't', 'all events are published');
 
-	my %last = split(/[|\n]/, in_source('SELECT id, version FROM orders WHERE version > 0'));
-	my @messages = $nats->dump($STREAM);
-	my %versions;
+	my %committed = split(/[|\n]/, in_source(q{SELECT id, order_id || '/' || version FROM journal}));
+	my @messages = grep { $_->{subject} ne 'outbox.event.handover' } $nats->dump($STREAM);
+	my @events = map { event_of($_) } @messages;
+	my (%first, %last_version, @overtaken, @doubled);
 
-	foreach my $message (@messages)
+	foreach my $event (@events)
 	{
-		my $body = decode_json($message->{payload});
-		my $order = $body->{schema} ? decode_json($body->{payload}) : $body;
+		my ($id, $order, $version) = @$event{qw(event_id id version)};
 
-		push @{ $versions{ $order->{id} } }, $order->{version};
+		# Only Debezium may repeat an event, and only one of its own.
+		push @doubled, $id if $first{$id} && ($event->{is_new} || $first{$id}{is_new});
+		next if $first{$id};
+		$first{$id} = $event;
+		push @overtaken, "$order/$version after $last_version{$order}" if $version <= ($last_version{$order} // 0);
+		$last_version{$order} = $version;
 	}
-	is_deeply(\%versions, { map { $_ => [ 1 .. $last{$_} ] } keys %last }, 'each event arrives once, and in order');
-	is_deeply([ grep { $_ ne 'outbox.event.order' } map { $_->{subject} } @messages ], [], '... on the old subject');
+	note(sprintf('%d events, %d messages, %d of them new',
+		scalar(keys %committed), scalar(@events), scalar(grep { $_->{is_new} } @events)));
 
-	my $newest = $messages[-1];
-	my $order = decode_json($newest->{payload});
-	my $id = in_source("SELECT md5('($order->{id},$order->{version})')::uuid");
-	is("$newest->{headers}{id} $newest->{msg_id}", "$id $id", "a new message has its row's id, as plain text");
+	check_none('each committed event arrives', map { $committed{$_} } grep { !$first{$_} } keys %committed);
+	check_none('no other event does',
+		grep { ($committed{$_} // '') ne "$first{$_}{id}/$first{$_}{version}" } keys %first);
+	check_none("first arrivals are in their aggregate's order", @overtaken);
+	check_none('the move repeats no event', @doubled);
+	is_deeply([ uniq map { $_->{subject} } @messages ], ['outbox.event.order'], 'all have the old subject');
+	is($messages[-1]{msg_id}, $events[-1]{event_id}, "a new message has its row's id as Nats-Msg-Id");
 	is(in_source('SELECT slot_name FROM pg_replication_slots UNION SELECT pubname FROM pg_publication'),
 		'', 'no slot or publication is left');
 	ok(wait_for_query($node, $db, q{SELECT bool_and(verdict = 'ok') FROM outbox.health()}), 'health() is ok');
 	return;
 }
 
-sub check_lint
-{
-	is(slots_in_lint(), 'replication slot debezium', 'after the adoption, lint() names the inactive slot');
-	is( in_source(q{
-			BEGIN; SELECT FROM outbox.unadopt('outboxevent');
-			SELECT count(*) FROM outbox.lint() WHERE object ~ 'slot'; ROLLBACK}),
-		0, '... but not without an adoption');
-	return;
-}
-
-# Only a logical slot of this database counts, and only while nobody reads it.
-sub check_other_slots
-{
-	my $reader = OutboxPsql::session($node, user => 'postgres', database => $db);
-
-	$node->safe_psql('template1', q{
-		SELECT pg_create_physical_replication_slot('standby');
-		SELECT pg_create_logical_replication_slot('elsewhere', 'pgoutput')});
-	$reader->start(q{SELECT pg_create_logical_replication_slot('active', 'pgoutput', temporary => true)});
-	finish_session($reader);
-	is(slots_in_lint(), '', 'lint() leaves other slots alone');
-
-	my $remedy = in_source(q{
-		SELECT FROM pg_create_logical_replication_slot('forgotten', 'pgoutput');
-		SELECT remedy FROM outbox.lint() WHERE object ~ 'slot'});
-	in_source($remedy =~ /(SELECT .*?;)/);
-	is(slots_in_lint(), '', 'its remedy drops a forgotten slot');
-	return;
-}
-
 add_source($node);
-$node->safe_psql('postgres', 'CREATE DATABASE sidecar; CREATE DATABASE quiet; CREATE ROLE debezium;
+$node->safe_psql('postgres', 'CREATE DATABASE quiet; CREATE ROLE debezium LOGIN REPLICATION IN ROLE app;
 	CREATE ROLE admin LOGIN REPLICATION IN ROLE app, debezium');
 
-subtest 'with the kit, and a publication of the table' => sub {
-	($db, $relay_db) = qw(shop sidecar);
-	prepare('TABLE outboxevent; ALTER PUBLICATION dbz_publication OWNER TO debezium');
-	bridge_to($node, $relay_db, $node);
-	wait_for_query($node, $relay_db, q{SELECT state = 'active' FROM outbox.bridge_status});
-	source_sql($node, 'owner', page_text('docs/reference/frameworks.md') =~ /`(SELECT outbox.source_confirm.*?)`/);
-	move('admin');
+subtest 'with the kit and no superuser, while Debezium is down' => sub {
+	my @writers = start_application('shop', 'TABLE outboxevent');
+
+	start_sidecar();
+	pause_kit();
+	stop_debezium();
+	adopt_among_long_transactions('admin');
+	start_debezium();
+	wait_for_handover();
+	stop_debezium();
+	drop_slot_and_resume('admin', 'owner');
+	stop_writers(@writers);
 	check_stream();
+	$sidecar->finish('TERM');
 };
 
 subtest 'with stopped writers' => sub {
-	($db, $relay_db) = qw(quiet quiet);
-	prepare('TABLE outboxevent');
-	in_source(q{SELECT outbox.grant_producer('app')});
-	move_with_stopped_writers();
+	my @writers = start_application('quiet', 'TABLE outboxevent');
+
+	install_extension();
+	pause_extension();
+	$debezium->signal('STOP');
+	let_it_write();
+	stop_writers(@writers);
+	in_source(documented("adopt('outboxevent'") =~ s/ALTER PUBLICATION.*//r);
+	$debezium->signal('CONT');
+	wait_for_handover();
+	stop_debezium();
+	@writers = start_writers();
+	drop_slot_and_resume('postgres', 'postgres');
+	stop_writers(@writers);
 	check_stream();
 };
 
-subtest "with the extension, and Debezium's default publication of all tables" => sub {
-	($db, $relay_db) = qw(postgres postgres);
-	prepare('ALL TABLES');
-	in_source(q{SELECT outbox.grant_producer('app')});
-	move('postgres', \&check_lint);
+subtest 'with the extension and the default publication of all tables, while Debezium stalls' => sub {
+	my @writers = start_application('postgres', 'ALL TABLES');
+
+	install_extension();
+	pause_extension();
+	$debezium->signal('STOP');
+	adopt_among_long_transactions('postgres');
+	$debezium->signal('CONT');
+	wait_for_handover();
+	stop_debezium();
+	drop_slot_and_resume('postgres', 'postgres');
+	stop_writers(@writers);
 	check_stream();
-	check_other_slots();
 };
 
 check_no_crash($node);

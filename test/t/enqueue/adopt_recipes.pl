@@ -7,12 +7,13 @@ use warnings;
 
 use IPC::Run;
 use OutboxDocs;
+use OutboxPsql;
 use OutboxSource;
 use OutboxSql;
 use OutboxTest;
 use Test::More;
 
-my $node = new_cluster('main', extra => "outbox.workers = 0\nclient_min_messages = warning\n");
+my $node = new_cluster('main', extra => "outbox.workers = 0\nclient_min_messages = warning\nwal_level = logical\n");
 my $frameworks = page_text('docs/reference/frameworks.md');
 my @blocks = map { $_->{text} } map { blocks($_) } 'docs/migrating.md', 'docs/reference/frameworks.md';
 my @tables = page_text('sql/adopt.sql') =~ /^(CREATE TABLE (?:"OutboxMessage"|event_publication) .*?;)$/msg;
@@ -218,6 +219,29 @@ sub check_any_table
 	return;
 }
 
+# Debezium's recipe says that lint() reports a forgotten slot.
+sub check_forgotten_slot
+{
+	my $findings = q{FROM outbox.lint() WHERE object ~ 'slot'};
+	my $reader = OutboxPsql::session($node, user => 'postgres', database => 'postgres');
+
+	use_node($node, 'postgres');
+	sql_in('template1', q{
+		SELECT pg_create_physical_replication_slot('standby');
+		SELECT pg_create_logical_replication_slot('elsewhere', 'pgoutput')});
+	$reader->start(q{SELECT pg_create_logical_replication_slot('active', 'pgoutput', temporary => true)});
+	is(($reader->finish)[1], '', 'a session holds a slot');
+	sql(q{SELECT pg_create_logical_replication_slot('forgotten', 'pgoutput')});
+
+	is(sql("SELECT object $findings"), 'replication slot forgotten',
+		'lint() names only the inactive logical slot of this database');
+	is(sql(qq{BEGIN; SELECT FROM outbox.adoptions a, outbox.unadopt(a."table"); SELECT count(*) $findings; ROLLBACK}),
+		0, '... and none without an adoption');
+	sql(sql("SELECT remedy $findings") =~ /(SELECT .*?;)/);
+	is(sql("SELECT object $findings"), '', 'its remedy drops the slot');
+	return;
+}
+
 add_source($node);
 foreach my $database (qw(postgres shop))
 {
@@ -229,6 +253,7 @@ foreach my $database (qw(postgres shop))
 	check_any_table();
 	check_masstransit_deadlock($database);
 }
+check_forgotten_slot();
 
 # No SQL cures these.
 like($frameworks, qr/\Q$_\E/, "MassTransit's recipe warns of $_")
