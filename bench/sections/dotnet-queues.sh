@@ -95,7 +95,7 @@ report_dotnet_queues() {
 	cat <<-TEXT
 		## dotnet-queues: handlers in .NET
 
-		Events have about 256 bytes of JSON. Each [handler](../docs/dotnet.md#consume) uses EF Core, and inserts one row.
+		Events have about 256 bytes of JSON. Each [handler](../docs/dotnet.md#handle-an-event) uses EF Core, and inserts one row.
 
 	TEXT
 	report_warm_process

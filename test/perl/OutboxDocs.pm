@@ -26,7 +26,7 @@ use OutboxNode;
 use PostgreSQL::Test::Utils;
 
 our @EXPORT = qw(pages page_text blocks headings links anchor);
-our @EXPORT_OK = qw(blocks_in);
+our @EXPORT_OK = qw(blocks_in library_set_up);
 
 # README.md, docs/*.md and what else is documentation, relative to the checkout.
 sub pages
@@ -88,6 +88,15 @@ sub blocks_in
 	}
 	die "$page: a block or a comment has no end\n" if $block || defined $comment;
 	return @blocks;
+}
+
+# The set-up of docs/libraries.md, with which the guides begin. "database" is the psql that creates the role and the
+# database, "settings" has that database's settings as lines of postgresql.conf, and "migration" creates the queue.
+sub library_set_up
+{
+	my ($database, $migration) = map { $_->{text} } blocks('docs/libraries.md');
+
+	return { database => $database, settings => join("\n", $database =~ /\bSET (.*);/g), migration => $migration };
 }
 
 # The page without its blocks of code.

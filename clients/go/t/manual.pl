@@ -8,7 +8,7 @@ use warnings;
 use Carp;
 use IPC::Run;
 use OutboxDist;
-use OutboxDocs;
+use OutboxDocs qw(:DEFAULT library_set_up);
 use OutboxGo;
 use OutboxSql;
 use OutboxTest;
@@ -117,9 +117,9 @@ go_or_die($project, qw(mod init shop));
 check_commands(printed(qr{scripts/dist}), 'the library installs from its archive');
 ok(-s "$project/third_party/pg-outbox-go/LICENSE", '... with its licence');
 
-$node->safe_psql('postgres', printed(qr/CREATE ROLE/));
+$node->safe_psql('postgres', library_set_up()->{database});
 use_node($node, 'app');
-sql(printed(qr/subscribe_queue/));
+sql(library_set_up()->{migration} . printed(qr/CREATE TABLE/));
 
 like($program, qr/\Apackage main\n/, 'the first block of Go is a program');
 append_to_file("$project/main.go", $program);

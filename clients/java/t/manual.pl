@@ -8,7 +8,7 @@ use warnings;
 use Carp;
 use File::Path qw(make_path);
 use IPC::Run;
-use OutboxDocs;
+use OutboxDocs qw(:DEFAULT library_set_up);
 use OutboxJava;
 use OutboxSql;
 use OutboxTest;
@@ -91,9 +91,9 @@ sub check_test
 }
 
 check_pom();
-$node->safe_psql('postgres', printed(qr/CREATE ROLE/));
+$node->safe_psql('postgres', library_set_up()->{database});
 use_node($node, 'app');
-sql(printed(qr/subscribe_queue/));
+sql(library_set_up()->{migration} . printed(qr/CREATE TABLE/));
 sql(q{ALTER TABLE invoice ADD tenant text DEFAULT current_setting('app.tenant', true)});
 make_path("$project/classes");
 append_to_file("$project/classes/application.properties", printed(qr/spring\.datasource\.url/));

@@ -167,7 +167,7 @@ report_python_queues() {
 	cat <<-TEXT
 		## python-queues: handlers in Python
 
-		Events have about 256 bytes of JSON. Each [handler](../docs/python.md#handlers) has a typed payload and a timeout,
+		Events have about 256 bytes of JSON. Each [handler](../docs/python.md#handle-an-event) has a typed payload and a timeout,
 		and inserts one row. $("$python" --version) runs $CONCURRENCY at once: in threads with psycopg, and in tasks with asyncpg.
 
 		Each rate begins with a filled queue: $short_backlog single messages, or $long_backlog in batches.

@@ -1,5 +1,6 @@
 # The code and the commands of docs/python.md lead to a handled event, as printed, and its test passes without NATS.
-# The last release's page runs too, because its programs must keep working.
+# So do the frameworks of the library's README. The last release's page runs too,
+# because its programs must keep working.
 # install.pl covers the ways to install, and recipes.pl the recipes.
 
 use strict;
@@ -8,7 +9,7 @@ use warnings;
 use Carp;
 use File::Path qw(make_path);
 use IPC::Run;
-use OutboxDocs;
+use OutboxDocs qw(:DEFAULT library_set_up);
 use OutboxPython;
 use OutboxRelease qw(newest_release released_blocks);
 use OutboxTest;
@@ -20,7 +21,8 @@ needs_python();
 
 my ($bin) = python_bins();
 my $nats = OutboxNats->start;
-my $node = new_cluster('main', nats => $nats, extra => "listen_addresses = '127.0.0.1'");
+my $set_up = library_set_up();
+my $node = new_cluster('main', nats => $nats, extra => "listen_addresses = '127.0.0.1'\n$set_up->{settings}");
 my $server = '127.0.0.1:' . $node->port;
 my $orders = 0;
 
@@ -165,7 +167,6 @@ sub check_programs
 	my ($export, $uvicorn, $curl) =
 	  split(/\n/, printed(qr/^uvicorn/m) =~ s/8000/$http_port/gr =~ s{localhost/shop}{$server/postgres}r =~ s/ &$//mr);
 
-	sql(printed(qr/subscribe_queue/));
 	run_ok(as_application('python manage.py migrate --run-syncdb'), "$page: Django creates the tables") if !$orders;
 	check_first_event("$page, Django", as_application($worker), as_application($place));
 	check_first_event("$page, FastAPI", ($export =~ s/^export/env/r) . " $uvicorn",
@@ -176,7 +177,7 @@ sub check_programs
 sub check_flask
 {
 	my ($place) = split(/\n/, printed(qr/outbox_worker/));
-	my ($arguments) = page_text('docs/python.md') =~ /`pg-outbox (app:billing[^`]*)`/;
+	my ($arguments) = page_text('clients/python/README.md') =~ /`pg-outbox (app:billing[^`]*)`/;
 
 	check_first_event('Flask',
 		"env DATABASE_URL=postgresql+psycopg://app\@$server/postgres python -m pg_outbox $arguments",
@@ -219,10 +220,11 @@ sub check_tests
 }
 
 my %blocks_of = (
-	'the page' => [ blocks('docs/python.md') ],
+	'the page' => [ blocks('docs/python.md'), blocks('clients/python/README.md') ],
 	'the released page' => [ released_blocks(newest_release(), 'docs/python.md') ]);
 
 sql('CREATE EXTENSION IF NOT EXISTS outbox; CREATE ROLE app LOGIN CREATEDB; GRANT CREATE ON SCHEMA public TO app');
+sql($set_up->{migration});
 foreach my $page (sort keys %blocks_of)
 {
 	open_page(@{ $blocks_of{$page} });

@@ -1,11 +1,11 @@
-# The recipes of docs/python.md work as printed, through NATS and on three replicas, although replicas are killed
+# The recipes of docs/libraries.md work as printed, through NATS and on three replicas, although replicas are killed
 # during their handlers: no more exports run at once than the limit, and each tick happens once.
 
 use strict;
 use warnings;
 
 use IPC::Run;
-use OutboxDocs;
+use OutboxDocs qw(:DEFAULT library_set_up);
 use OutboxPython;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
@@ -15,10 +15,11 @@ needs_python();
 
 my ($bin) = python_bins();
 my $nats = OutboxNats->start;
-my $node = new_cluster('main', nats => $nats, extra => "listen_addresses = '127.0.0.1'\nmax_connections = 100");
+my $node = new_cluster('main', nats => $nats,
+	extra => "listen_addresses = '127.0.0.1'\nmax_connections = 100\n" . library_set_up()->{settings});
 my $project = PostgreSQL::Test::Utils::tempdir('project');
-my @blocks = map { $_->{text} } blocks('docs/python.md');
-my ($arguments) = page_text('docs/python.md') =~ /`pg-outbox (exports:[^`]*)`/;
+my @blocks = map { $_->{text} } blocks('docs/libraries.md');
+my ($arguments) = page_text('docs/libraries.md') =~ /`pg-outbox (exports:[^`]*)`/;
 my ($limit, $exports) = (3, 12);
 my (%replica_of, @logs);
 
@@ -92,7 +93,7 @@ CREATE TABLE exported (name integer);
 CREATE TABLE ticks (due timestamptz);
 SQL
 append_to_file("$project/$_->[0]", $_->[1]) foreach map { /\A# ((?:exports|clock)\.py)\n/ ? [ $1, $_ ] : () } @blocks;
-sql($_) foreach grep { /subscribe_queue\('OUTBOX', '(?:exports|clock)'/ } @blocks;
+sql($_) foreach grep { /subscribe_queue\('SHOP', '(?:exports|clock)'/ } @blocks;
 sql("SELECT outbox.enqueue('export', n, 'requested', '{}') FROM generate_series(1, $exports) AS n");
 start_replica() foreach 1 .. 3;
 

@@ -1,4 +1,4 @@
-"""The hooks and handlers of docs/python.md work as printed."""
+"""The hooks and handlers of docs/python.md and of the library's README work as printed."""
 
 import os
 import re
@@ -18,7 +18,8 @@ from sqlalchemy_models import Effect
 import pg_outbox.sqlalchemy
 from pg_outbox.django import Queue
 
-GUIDE = (Path(__file__).parents[3] / "docs/python.md").read_text()
+ROOT = Path(__file__).parents[3]
+GUIDE = (ROOT / "docs/python.md").read_text() + (ROOT / "clients/python/README.md").read_text()
 
 # What the page expects a Flask application to have, and a receiver that prints what is committed.
 MODELS = """

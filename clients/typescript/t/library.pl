@@ -1,6 +1,6 @@
 # The TypeScript library: its package builds, passes tsc and ESLint, and passes the tests in clients/typescript/test
 # on real servers. A new project installs the packed file, and runs the first program of docs/typescript.md.
-# The page's other code runs in nestjs/. So do the programs of that page in the last release.
+# The other code of that page and of the library's README runs in nestjs/. So do the last release's programs.
 # Its API is compared with that of the last release.
 # clients/typescript/t/contract.pl tests what all libraries promise.
 
@@ -9,7 +9,7 @@ use warnings;
 
 use IPC::Run;
 use JSON::PP;
-use OutboxDocs;
+use OutboxDocs qw(:DEFAULT library_set_up);
 use OutboxExamples qw(find_pooler start_pooler);
 use OutboxNode;
 use OutboxRelease qw(newest_release released_blocks);
@@ -55,6 +55,7 @@ sub url_of { my ($port, $db) = @_; return "postgres://app:of%20the%20examples\@1
 # -------------------------------------------------------------------- servers
 
 my $settings = "listen_addresses = '127.0.0.1'\nmax_connections = 200";
+my $set_up = library_set_up();
 my %nats = map { $_ => OutboxNats->start } qw(extension kit);
 my %node = (
 	extension => new_cluster('main', nats => $nats{extension}, extra => $settings, initdb => ['--encoding=UTF8']),
@@ -65,12 +66,13 @@ $node{extension}->safe_psql('postgres', q{
 	CREATE ROLE app LOGIN;
 	CREATE DATABASE shop;
 	CREATE DATABASE latin ENCODING LATIN1 LOCALE 'C' TEMPLATE template0});
+$node{extension}->safe_psql('postgres', "ALTER DATABASE postgres SET $_") foreach split(/\n/, $set_up->{settings});
 $node{extension}->safe_psql($_, 'CREATE EXTENSION outbox') foreach qw(shop latin);
 $node{extension}->safe_psql('latin', q{SELECT outbox.grant_consumer('app')});
 $node{kit}->safe_psql('postgres', 'ALTER DATABASE postgres OWNER TO owner');
 run_kit($node{kit}, 'postgres');
 source_sql($node{kit}, 'owner', q{SELECT outbox.grant_bridge('sidecar')}, 'postgres');
-new_cluster('sidecar', nats => $nats{kit}, initdb => ['--encoding=UTF8'])
+new_cluster('sidecar', nats => $nats{kit}, extra => $set_up->{settings}, initdb => ['--encoding=UTF8'])
   ->safe_psql('postgres', "SELECT outbox.bridge('@{[ source_conninfo($node{kit}, 'sidecar', 'postgres') ]}')");
 
 my @editions;
@@ -188,13 +190,13 @@ symlink("$library/node_modules/$_", "$project/node_modules/$_") or die "symlink:
 
 # Programs that were copied from the last release's page keep working.
 my %blocks_of = (
-	today => [ blocks('docs/typescript.md') ],
+	today => [ blocks('docs/typescript.md'), blocks('clients/typescript/README.md') ],
 	released => [ released_blocks(newest_release(), 'docs/typescript.md') ]);
-my ($migration) = grep { $_->{language} eq 'sql' } @{ $blocks_of{today} };
+my ($table) = grep { $_->{language} eq 'sql' } @{ $blocks_of{today} };
 my %installer_of = (extension => 'NONE', kit => 'owner');
 
-like(page_text('docs/typescript.md'), qr/migration as the role that installed/,
-	'the page names the role of its migration');
+like(page_text('docs/libraries.md'), qr/migration.* as the role that installed/,
+	'the set-up names the role of its migration');
 
 foreach my $page (keys %blocks_of)
 {
@@ -210,7 +212,7 @@ foreach my $name (qw(extension kit))
 {
 	my $invoices = 0;
 
-	$node{$name}->safe_psql('postgres', "SET ROLE $installer_of{$name}; $migration->{text}");
+	$node{$name}->safe_psql('postgres', "SET ROLE $installer_of{$name}; $set_up->{migration} $table->{text}");
 	local $ENV{DATABASE_URL} = url_of($node{$name}->port, 'postgres');
 	foreach my $file (glob('{today,released}.{mjs,cjs}'))
 	{

@@ -1,12 +1,13 @@
 # The examples follow the manual's own advice on event types, passwords and internal tables.
 # Links about the inbox lead to it, and the manual names each option of the TypeScript library.
+# The libraries' guides have one shape, and the names of managed.md.
 
 use strict;
 use warnings;
 
 use File::Basename qw(dirname);
 use File::Find qw(find);
-use OutboxDocs;
+use OutboxDocs qw(:DEFAULT library_set_up);
 use OutboxNode;
 use Test::More;
 
@@ -92,5 +93,15 @@ my $of_library = join('', map { page_text($_) } qw(docs/typescript.md docs/libra
 
 ok((grep { $_ eq 'timeoutMs' } @options), "the options of the TypeScript library are found");
 is(join(' ', grep { $of_library !~ /`$_\b|\b$_:/ } @options), '', 'a page names each of them');
+
+sub sections_of { my ($page) = @_; return [ map { $_->[1] } grep { $_->[0] == 2 } headings($page) ] }
+
+my ($first_guide, @guides) = map { m{/clients/(\w+)/tasks$} ? "docs/$1.md" : () } glob("$root/clients/*/tasks");
+
+is_deeply(sections_of($_), sections_of($first_guide), "$_ has the sections of $first_guide") foreach @guides;
+is(join(' ', grep { page_text($_) =~ /'OUTBOX'|subject => 'outbox\./ } 'docs/libraries.md', $first_guide, @guides),
+	'', 'no guide has the default stream or subjects');
+is_deeply([ grep { index(page_text('docs/managed.md'), $_) < 0 } split(/\n/, library_set_up()->{settings}) ],
+	[], 'their set-up has the settings of managed.md');
 
 done_testing();

@@ -111,6 +111,9 @@ my ($template) = page_text('docs/streams.md') =~ /SET (outbox\.subject_template 
 $node->append_conf('postgresql.conf', $template);
 $node->restart;
 
+# Several pages take the application's role for granted.
+$node->safe_psql('postgres', 'CREATE ROLE app');
+
 my %made;
 
 # A database of that name, with the extension unless it shall be bare.

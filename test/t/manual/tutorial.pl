@@ -4,7 +4,7 @@
 use strict;
 use warnings;
 
-use OutboxDocs;
+use OutboxDocs qw(:DEFAULT library_set_up);
 use OutboxTest;
 use OutboxTutorial;
 use Test::More;
@@ -63,22 +63,16 @@ is_deeply(
 	},
 	'each service has its three events in its own stream, on the subjects that the page names');
 
-# The guides go on from here. Their first steps give a role that can log in, and a queue without the earlier event.
-foreach my $guide (qw(docs/python.md docs/typescript.md))
-{
-	my ($setup, $migration) = map { $_->{text} } grep { $_->{language} =~ /sql$/ } blocks($guide);
-	my $as_app = sub { return $node->safe_psql('app', $_[0], extra_params => [ '--username', 'app' ]) };
-	my $received = '';
+# The guides go on from here. Their set-up gives a role that can log in, and a queue without the earlier events.
+sub as_app { return $node->safe_psql('app', $_[0], extra_params => [ '--username', 'app' ]) }
 
-	$node->safe_psql('postgres', $setup . $migration);
-	ok(wait_for_query($node, 'app', q{SELECT state = 'active' FROM outbox.subscriptions}), "$guide: the queue starts");
-	$as_app->(q{SELECT outbox.enqueue('order', 'first', 'placed', '{}')});
-	wait_until(60, sub { $received = $as_app->(q{SELECT aggregate_id FROM outbox.receive('billing')}) });
-	is($received, 'first', "$guide: the application's role gets its own event first");
+my $received = '';
 
-	$node->safe_psql('postgres', 'DROP DATABASE app WITH (FORCE); DROP ROLE app');
-	$nats->api('CONSUMER.DELETE.OUTBOX.billing', '');
-}
+$node->safe_psql('postgres', join('', @{ library_set_up() }{qw(database migration)}));
+ok(wait_for_query($node, 'app', q{SELECT state = 'active' FROM outbox.subscriptions}), "the libraries' queue starts");
+as_app(q{SELECT outbox.enqueue('order', 'first', 'placed', '{}')});
+wait_until(60, sub { $received = as_app(q{SELECT aggregate_id FROM outbox.receive('billing')}) });
+is($received, 'first', "the application's role gets its own event first");
 
 check_no_crash($node);
 done_testing();

@@ -25,6 +25,11 @@ my $nats = OutboxNats->start;
 my $node = queue_server(nats => $nats);
 my ($grants) = grep { /grant_consumer/ } map { $_->{text} } blocks('docs/dotnet.md');
 
+# Each of the guide's grants must suffice for its statements, so each gets a role of its own.
+$grants = $grants =~ s/grant_producer\('app'\)/grant_producer('registrations')/r =~ s/'app'/'billing'/gr;
+# This server has the default stream and subjects.
+$grants = $grants =~ s/'SHOP'/'OUTBOX'/r =~ s/'shop\./'outbox./r;
+
 use_node($node);
 sql(<<'SQL');
 CREATE ROLE registrations LOGIN;

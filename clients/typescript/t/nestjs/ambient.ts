@@ -1,4 +1,4 @@
-// Applications whose services find their transaction by themselves, each with its hook from docs/typescript.md.
+// Applications whose services find their transaction by themselves, each with its hook from the library's README.
 // clients/typescript/t/library.pl saves those hooks as cls-hook.ts and typeorm-hook.ts.
 import { ClsPluginTransactional, Transactional, TransactionHost } from '@nestjs-cls/transactional'
 import type { TransactionalAdapter } from '@nestjs-cls/transactional'

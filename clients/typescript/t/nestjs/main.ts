@@ -1,4 +1,4 @@
-// An application around the providers of docs/typescript.md. clients/typescript/t/library.pl saves them as billing.ts.
+// An application around the providers of the library's README. ../library.pl saves them as billing.ts.
 import { Module } from '@nestjs/common'
 import { NestFactory } from '@nestjs/core'
 import { TypeOrmModule } from '@nestjs/typeorm'
