@@ -12,6 +12,11 @@ CREATE TABLE IF NOT EXISTS outbox.source_sent (
 );
 COMMENT ON TABLE outbox.source_sent IS 'the positions of published events, in one row for each report and block';
 
+CREATE TABLE IF NOT EXISTS outbox.source_takeover (
+    read_before bigint PRIMARY KEY
+);
+COMMENT ON TABLE outbox.source_takeover IS 'at most one row: the highest number that was read before the last takeover';
+
 DO $$
 BEGIN
     IF to_regclass('outbox.source_horizon') IS NOT NULL THEN

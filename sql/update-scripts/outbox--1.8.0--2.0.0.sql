@@ -1875,6 +1875,14 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'archive_files',
     '{range, file, first_position, last_position, first_time, last_time, events, text_bytes, file_bytes, sha256, archived_at, removed_at}');
 INSERT INTO outbox.privileges VALUES ('operator', 'EXECUTE', 'verify_archive');
 
+-- ---- sql/update/2.0.0/replay_jobs.sql
+
+ALTER TABLE outbox.replay_job
+    ADD COLUMN has_end boolean,
+    ADD COLUMN lacks_oldest boolean,
+    ADD COLUMN passed_at timestamptz,
+    ADD COLUMN unsure_from timestamptz;
+
 -- ---- sql/install/replay/jobs.sql
 
 CREATE OR REPLACE VIEW outbox.replays AS
@@ -2070,6 +2078,7 @@ BEGIN
     job.from_position := coalesce(from_position, 1);
     job.to_position := coalesce(to_position, 9223372036854775807);
     job.has_start := from_position IS NOT NULL OR job.from_time > '-infinity';
+    job.has_end := to_position IS NOT NULL OR job.to_time < 'infinity';
     SELECT 0, 0, 0, 0, 0, 0, 0
     INTO job.done, job.run_done, job.repeated, job.ahead, job.runs, job.position_reached, job.not_due;
 END $$;
@@ -2085,14 +2094,15 @@ BEGIN
     SELECT p.from_position, p.to_position INTO job.from_position, job.to_position
     FROM outbox.positions_between(job.from_position, job.to_position, job.from_time, job.to_time) p;
     PERFORM outbox.report_removed(asked, only_warn);
+    job.lacks_oldest := outbox.removed_between(asked.from_position, asked.to_position, asked.from_time, asked.to_time)
+        IS NOT NULL;
     -- The source knows by time, and not by position, which events it lacks.
     IF has_positions THEN
         PERFORM outbox.check_one_turn(asked, only_warn);
     ELSE
         job := outbox.plan_takeovers(job, only_warn);
     END IF;
-    IF num_nonnulls(asked.event_type, asked.subject) > 0 OR asked.to_time < 'infinity'
-        OR asked.to_position < 9223372036854775807 THEN
+    IF num_nonnulls(asked.event_type, asked.subject) > 0 OR asked.has_end THEN
         PERFORM outbox.report_overtaking(outbox.overtaking_position(job, false), only_warn,
                                          'Replay whole aggregates: ' || outbox.unfiltered_replay(asked));
     END IF;
@@ -4466,7 +4476,10 @@ COMMENT ON FUNCTION outbox.hold_queue_for IS 'what outbox.hold_queue() does, for
 CREATE FUNCTION outbox.replay_covers(live outbox.subscription, subject text, aggregate_type text) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT ($2 IS NULL OR $2 = $1.subject OR $2 LIKE '%>' AND $1.subject ^@ rtrim($2, '>')
-            OR $1.subject IN ('', '>') AND $2 ~ '^[^.]*[.]>$')
+            OR $1.subject IN ('', '>') AND $2 ~ '^[^.]*[.]>$' AND NOT EXISTS (
+                SELECT FROM outbox.routing r
+                WHERE (r.subject_template ^@ rtrim($2, '>') COLLATE "default")
+                      <> (r.stream = coalesce($1.route, $1.stream) COLLATE "default")))
        AND ($3 IS NULL OR $3 = ANY ((string_to_array($1.subject, '.'))[2:64])
             OR ARRAY[$3] = ARRAY(SELECT r.aggregate_type::text COLLATE "default" FROM outbox.routing r
                                  WHERE r.stream = coalesce($1.route, $1.stream) COLLATE "default"))
@@ -4478,6 +4491,7 @@ RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
     latest record;
+    job record;
     flaw text;
 BEGIN
     SELECT r.*, bool_or(r.state IN ('queued', 'running')) OVER () AS any_runs,
@@ -4495,11 +4509,15 @@ BEGIN
             HINT = 'If another database has replayed all its events after the hold, and its outbox.replays shows done, '
                    'pass replay_is_done => true.';
     END IF;
+    SELECT * INTO job FROM jsonb_to_record(outbox.recorded_replay(latest.batch_id)) j (
+        has_end boolean, lacks_oldest boolean, passed_at timestamptz, unsure_from timestamptz,
+        takeover_position bigint);
     flaw := CASE
-        WHEN NOT FOUND THEN NULL
+        WHEN latest.batch_id IS NULL THEN NULL
         WHEN latest.any_runs THEN 'A replay into it is not done yet.'
         WHEN latest.state <> 'done' THEN format('The last replay into it is %s.', latest.state)
-        WHEN least(latest.requested_at, latest.to_time) < held_at OR latest.source IN ('archive', 'clickhouse')
+        WHEN job.has_end THEN 'The last replay into it has an end, so later events may be missing.'
+        WHEN latest.requested_at < held_at OR latest.source IN ('archive', 'clickhouse')
         THEN 'The last replay into it ends before the hold, so events in between would be missing.'
         WHEN latest.target_prefix IS DISTINCT FROM prefix COLLATE "C"
         THEN format('The last replay into it has the target_prefix %L.', latest.target_prefix)
@@ -4515,21 +4533,24 @@ BEGIN
               AND (r.from_time > coalesce(latest.from_time, '-infinity') OR r.from_position > latest.from_position
                    OR r.event_type IS NOT NULL OR NOT outbox.replay_covers(live, r.subject, NULL)))
         THEN 'An earlier replay into it has left out older events, which now follow newer ones.'
-        -- A run does not know which unpublished events an earlier one has passed.
-        WHEN EXISTS (SELECT FROM outbox.replays r
-                     WHERE r.target_stream = stream COLLATE "C" AND r.runs > 1
-                       AND outbox.redriven_between(r.requested_at, r.finished_at, r.to_position))
-        THEN 'A failed event was sent during a replay that was interrupted, which may have sent its successors alone.'
+        -- The source does not know when an event was published.
+        WHEN job.passed_at IS NOT NULL AND job.takeover_position IS NOT NULL AND latest.runs > 1
+        THEN 'The last replay into it has passed an unpublished event, and may have sent its successors alone.'
+        WHEN job.unsure_from < held_at
+        THEN 'The last replay into it has passed an event from before the hold that was not published yet.'
         WHEN live.subject IN ('', '>') AND num_nonnulls(latest.subject, latest.aggregate_type) = 0
              AND EXISTS (SELECT FROM outbox.routing)
         THEN 'It has the events of all routes, and neither the replay nor the queue has a filter.' END;
     IF flaw IS NOT NULL THEN
         RAISE object_not_in_prerequisite_state
             USING MESSAGE = format('cannot rebuild queue "%s" from stream "%s"', live.durable, stream), DETAIL = flaw,
-            HINT = 'After the hold, replay all events of the queue into a new stream, and wait until outbox.replays '
-                   'shows done. With routes, filter it by the stream''s subjects, such as ''outbox.>''.';
-    ELSIF FOUND AND partial IS NOT TRUE AND (latest.from_time IS NOT NULL OR latest.from_position > 1
-                                             OR outbox.has_removed_events() AND NOT latest.follows_archive) THEN
+            HINT = 'After the hold, end pauses, and wait until the backlog is published. Then replay all events of the '
+                   'queue into a new stream, and wait until outbox.replays shows done. '
+                   'With routes, filter it by the stream''s subjects, such as ''outbox.>''.';
+    ELSIF latest.batch_id IS NOT NULL AND partial IS NOT TRUE
+        AND (latest.from_time IS NOT NULL OR latest.from_position > 1
+             OR (job.lacks_oldest OR outbox.has_removed_events()) AND NOT latest.follows_archive)
+    THEN
         RAISE object_not_in_prerequisite_state
             USING MESSAGE = format('stream "%s" may lack the oldest events', stream),
             DETAIL = 'Its replay has a start, or this database has removed old events.',
@@ -4730,23 +4751,22 @@ CALL outbox.declare_reason('queue_rebuilding', 'warning', found_by => 'outbox.re
 CALL outbox.declare_reason('rebuild_failed', 'critical', found_by => 'outbox.rebuild_findings',
     section => 'Queue is rebuilt', meaning => 'a queue stays held, because its history was empty or incomplete',
     remedy => 'Replay into a new stream, and rebuild the queue again.');
+CREATE TABLE outbox.kit_move (
+    noted_at timestamptz NOT NULL
+);
+COMMENT ON TABLE outbox.kit_move IS 'has a row if this database had the kit before the extension';
+SELECT pg_catalog.pg_extension_config_dump('outbox.kit_move', '');
+INSERT INTO outbox.kit_move SELECT pg_catalog.now() WHERE pg_catalog.to_regnamespace('outbox_kit') IS NOT NULL;
 CREATE FUNCTION outbox.has_removed_events() RETURNS boolean
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    RETURN outbox.removed_between(1, 9223372036854775807, '-infinity', 'infinity') IS NOT NULL
-        -- A move from the kit leaves the published events there.
-        OR to_regnamespace('outbox_kit') IS NOT NULL;
-END $$;
-COMMENT ON FUNCTION outbox.has_removed_events IS 'whether a replay of the log lacks the oldest events';
-CREATE FUNCTION outbox.redriven_between(began timestamptz, ended timestamptz, up_to bigint) RETURNS boolean
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    RETURN EXISTS (SELECT FROM outbox.delivery d
-                   WHERE d.state = 'd' AND d.position <= up_to
-                     AND outbox.settled_at(d.position) BETWEEN began AND ended);
-END $$;
-COMMENT ON FUNCTION outbox.redriven_between IS
-'whether an event up to this position that had failed was published in this time';
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM outbox.kit_move)
+$$;
+COMMENT ON FUNCTION outbox.has_removed_events IS 'whether a replay lacks old events of which its job does not know';
+CREATE FUNCTION outbox.recorded_replay(batch_id uuid) RETURNS jsonb
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT to_jsonb(j) FROM outbox.replay_job j WHERE j.batch_id = $1
+$$;
+COMMENT ON FUNCTION outbox.recorded_replay IS 'all columns of a replay''s job';
 CREATE FUNCTION outbox.hold_queue(
     stream text, durable text, role name DEFAULT NULL, subject text DEFAULT NULL, partitions integer DEFAULT NULL,
     max_attempts integer DEFAULT NULL, max_waiting bigint DEFAULT NULL)
@@ -4777,7 +4797,8 @@ BEGIN
         WHERE e.key ^@ 'stream ' OR e.key ^@ 'replay '
         UNION ALL SELECT 'source', to_jsonb(s) FROM outbox.event_source() s WHERE s <> ''
         UNION ALL SELECT 'rewound', to_jsonb(b.rewound_at) FROM outbox.bridge_source b WHERE b.rewound_at IS NOT NULL
-        UNION ALL SELECT 'repeated', to_jsonb(p) FROM outbox.repeated_positions() p WHERE p <> '{}'
+        UNION ALL SELECT 'repeated', jsonb_object_agg(p.since, p.positions)
+                  FROM outbox.repeated_positions() p HAVING count(*) > 0
         UNION ALL SELECT 'route ' || r.aggregate_type, to_jsonb(r) FROM outbox.routing r
         UNION ALL SELECT 'pause ' || ARRAY[p.aggregate_type, p.subject]::text, to_jsonb(p) FROM outbox.pauses p
         UNION ALL SELECT concat('loss ', l.life, ' ', l.stream), to_jsonb(l) FROM outbox.stream_loss l
@@ -4992,7 +5013,9 @@ BEGIN
                          THEN jsonb_build_object('reserved', answer->'reserved', 'at', request->'asked_at',
                                                  'receipt', answer#>'{receipt, at}')
                          ELSE b.progress->'held' END,
-            'read_before', CASE WHEN is_valid THEN b.progress->'read_before' ELSE answer->'read_before' END,
+            'repeats', CASE WHEN is_valid THEN b.progress->'repeats'
+                            ELSE jsonb_build_object('once', answer->'read_before', 'twice', answer->'read_twice',
+                                                    'above', answer->'above') END,
             'last_erasure', coalesce(answer#>'{erasures, -1, call}', b.progress->'last_erasure'),
             'given', CASE WHEN last_run IS NOT NULL
                               THEN ARRAY[(last_run->0)::bigint, (last_run->1)::bigint + (last_run->4)::bigint - 1]::text
@@ -5017,8 +5040,10 @@ BEGIN
         PERFORM outbox.bridge_note_reported(request->'outcomes');
     END IF;
     -- A page begins with the events that were read first.
-    IF (answer#>'{events, 0, 1}')::bigint <= (request->'read_before')::bigint THEN
-        PERFORM outbox.bridge_record_repeats(answer->'events', (request->'read_before')::bigint);
+    IF (answer#>'{events, 0, 1}')::bigint <= (request#>'{repeats, once}')::bigint THEN
+        PERFORM outbox.bridge_record_repeats(answer->'events', 0, r.twice, 0),
+                outbox.bridge_record_repeats(answer->'events', r.twice, r.once, r.above)
+        FROM jsonb_to_record(request->'repeats') r (once bigint, twice bigint, above bigint);
     END IF;
     INSERT INTO outbox.bridge_event (receipt, n, position, count)
     SELECT (e->0)::bigint, (e->1)::bigint,
@@ -5059,31 +5084,40 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader',
 -- ---- sql/install/bridge/repeats.sql
 
 CREATE TABLE outbox.bridge_repeat (
-    positions int8range PRIMARY KEY
+    positions int8range PRIMARY KEY,
+    since     bigint    NOT NULL  -- their first copies are newer than all that was repeated up to this position
 );
 COMMENT ON TABLE outbox.bridge_repeat IS 'the positions that this sidecar has given to repeated events';
 SELECT pg_catalog.pg_extension_config_dump('outbox.bridge_repeat', '');
-CREATE FUNCTION outbox.bridge_record_repeats(runs jsonb, read_before bigint) RETURNS void
+CREATE FUNCTION outbox.bridge_record_repeats(runs jsonb, after bigint, up_to bigint, since bigint) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
 DECLARE
     repeated int8multirange;
 BEGIN
-    SELECT range_agg(int8range(r.position, r.position + least(r.count, read_before - r.n + 1))) INTO repeated
+    SELECT range_agg(int8range(r.position + greatest(0, after - r.n + 1), r.position + least(r.count, up_to - r.n + 1)))
+    INTO repeated
     FROM (SELECT (e->1)::bigint, (e->3)::bigint, (e->4)::bigint
           FROM jsonb_path_query(runs, 'strict $[*] ? (@[2] == "" && @[3] > 0)') e) r (n, position, count)
-    WHERE r.n <= read_before;
-    WITH neighbours AS (DELETE FROM outbox.bridge_repeat b WHERE b.positions -|- repeated RETURNING b.positions)
+    WHERE greatest(r.n, after + 1) <= least(r.n + r.count - 1, up_to);
+    WITH neighbours AS (
+        DELETE FROM outbox.bridge_repeat b WHERE b.since = since AND b.positions -|- repeated RETURNING b.positions)
     INSERT INTO outbox.bridge_repeat
-    SELECT unnest(repeated + coalesce(range_agg(n.positions), '{}')) FROM neighbours n
+    SELECT unnest(repeated + coalesce(range_agg(n.positions), '{}')), since FROM neighbours n
     ON CONFLICT DO NOTHING;
 END $$;
 COMMENT ON FUNCTION outbox.bridge_record_repeats IS
-'for the bridge''s worker: records the positions of a page''s events that had been read before the takeover';
-CREATE FUNCTION outbox.repeated_positions() RETURNS int8multirange
+'for the bridge''s worker: records the positions of a page''s events with these numbers, which had been read before';
+CREATE FUNCTION outbox.repeated_positions() RETURNS TABLE (since bigint, positions int8multirange)
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN coalesce((SELECT range_agg(r.positions) FROM outbox.bridge_repeat r), '{}')
-        + coalesce((SELECT (s.configuration->>'repeated')::int8multirange FROM outbox.bridge_saved s), '{}');
+    RETURN QUERY
+        SELECT r.since, range_agg(r.positions)
+        FROM (SELECT b.since, multirange(b.positions) FROM outbox.bridge_repeat b
+              UNION ALL
+              SELECT e.key::bigint, e.value::int8multirange
+              FROM outbox.bridge_saved s, jsonb_each_text(s.configuration->'repeated') e) r (since, positions)
+        GROUP BY r.since;
 END $$;
 COMMENT ON FUNCTION outbox.repeated_positions IS 'the positions that any sidecar has given to repeated events';
 
@@ -5304,7 +5338,8 @@ COMMENT ON FUNCTION outbox.repeats_in_source IS 'the events of a replay that onl
 CREATE FUNCTION outbox.overtaking_position(job outbox.replay_job, subject_is_type boolean) RETURNS bigint
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 DECLARE
-    positions int8multirange := outbox.repeated_positions() * int8multirange(int8range(job.from_position, NULL));
+    positions int8multirange := (SELECT coalesce(range_agg(p.positions), '{}') FROM outbox.repeated_positions() p)
+        * int8multirange(int8range(job.from_position, NULL));
     whole outbox.replay_job := job;
 BEGIN
     IF positions = '{}' THEN
@@ -5328,15 +5363,15 @@ BEGIN
                             ELSE outbox.subject_of(r.aggregate_type, r.aggregate_id, r.event_type, r.subject)
                         END) IS TRUE) AS is_sent
             FROM repeated r),
-        aggregates AS (
-            SELECT min(j.position) FILTER (WHERE j.is_sent) AS first_sent,
-                   max(j.position) FILTER (WHERE NOT j.is_sent) AS last_left
-            FROM judged j
-            GROUP BY j.aggregate_type, j.aggregate_id)
-        SELECT min(a.first_sent) FROM aggregates a WHERE a.first_sent < a.last_left);
+        followed AS (
+            SELECT j.position, j.is_sent, max(j.position) FILTER (WHERE j.is_sent) OVER (
+                       PARTITION BY j.aggregate_type, j.aggregate_id ORDER BY j.position) AS last_sent
+            FROM judged j)
+        SELECT min(f.last_sent) FROM followed f JOIN outbox.repeated_positions() p ON f.position <@ p.positions
+        WHERE NOT f.is_sent AND f.last_sent > p.since);
 END $$;
 COMMENT ON FUNCTION outbox.overtaking_position IS
-'the first repeated event that a replay would send without a later repeated one of its aggregate, or null';
+'a repeated event that a replay would send without a later one whose first copy may be older, or null';
 CREATE FUNCTION outbox.unfiltered_replay(asked outbox.replay_job) RETURNS text
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -5550,7 +5585,7 @@ BEGIN
         UPDATE outbox.replay_job j
         SET from_position = job.from_position, to_position = job.to_position, ranges = job.ranges,
             takeover_position = job.takeover_position, takeover_from_time = job.takeover_from_time,
-            takeover_by_aggregate = job.takeover_by_aggregate
+            takeover_by_aggregate = job.takeover_by_aggregate, lacks_oldest = job.lacks_oldest
         WHERE j.batch_id = batch_id RETURNING j.*;
     UPDATE outbox.handed_replay h SET step = NULL WHERE h.batch_id = batch_id;
 END $$;

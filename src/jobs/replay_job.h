@@ -14,6 +14,13 @@
 #include "log/catalog.h"
 #include "runtime/shmem.h"
 
+/* The unpublished events that a job has left out. Each time is 0 if there is no such event. */
+typedef struct OutboxReplayPassed
+{
+	TimestampTz at; /* the start of the first run that has passed one */
+	TimestampTz unsure_from; /* created_at of the first one that a stream may have had */
+} OutboxReplayPassed;
+
 /* Texts in the server's encoding; NULL: not given. */
 typedef struct OutboxReplayJob
 {
@@ -43,6 +50,7 @@ typedef struct OutboxReplayJob
 	int64		ahead;			/* of the run before: they are repeated now */
 	int64		reached;
 	char	   *stored;			/* what the streams have acknowledged to earlier runs */
+	TimestampTz passed_at; /* see OutboxReplayPassed */
 } OutboxReplayJob;
 
 /* What a run writes into the row. */
@@ -58,6 +66,7 @@ typedef struct OutboxReplayFigures
 	const char *error;			/* NULL: none */
 	const char *note;			/* NULL or "": none */
 	const char *stored;			/* NULL: unchanged */
+	OutboxReplayPassed passed; /* by this process */
 } OutboxReplayFigures;
 
 /* What the row says. */

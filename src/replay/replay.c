@@ -98,6 +98,7 @@ get_figures(OutboxReplayFigures *figures)
 		.stored = player->done > 0 ? outbox_run_stored(&replay.run) : NULL,
 		.error = text[0] == '\0' ? NULL : text,
 		.note = replay.run.state == OUTBOX_RUN_DONE ? replay.run.note : NULL,
+		.passed = outbox_replay_log_passed(),
 	};
 }
 

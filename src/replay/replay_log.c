@@ -60,7 +60,8 @@ typedef struct LogSource
 	int64		behind;			/* done with up to this position */
 	int64		limit;			/* no row with a higher position is looked at yet */
 	uint64 claim; /* what the entry at claim_index held at the first look; 0: not looked at */
-	TimestampTz began_at; /* when the first row was read */
+	TimestampTz began_at; /* when the first row was read, by the first run that has passed an event */
+	bool has_restarted; /* an earlier run has passed events, and nobody knows their aggregates any more */
 	bits8 *passed; /* the aggregates of the unpublished events so far; NULL in a verify, which sends what it has found */
 	MemoryContext memory;		/* of the source */
 	MemoryContext row_memory;
@@ -78,6 +79,8 @@ typedef struct LogSource
 	int64		delivery_position;	/* of the next row there; PG_INT64_MAX: none */
 	char		delivery_state;
 } LogSource;
+
+static OutboxReplayPassed job_passed;
 
 /* ------------------------------------------------------------ deliveries */
 
@@ -127,26 +130,50 @@ is_published(LogSource *source, int64 position)
 	return outbox_ledger_settled_at(source->ledger, position) != DT_NOEND;
 }
 
-/*
- * Whether the row where the scan stands is published, and may be sent. An event that the scan has passed can be published
- * later, and then its successors too. Those must be left out, or they would come without it. If two aggregates share
- * a bit, that only leaves out more of what was published after the replay began.
- */
-static bool
-may_be_sent(LogSource *source, const OutboxLogScan *scan)
+/* Returns the bit of the aggregate where the scan stands. If two share one, that only leaves out more of the newest events. */
+static uint64
+aggregate_bit(const LogSource *source)
 {
-	bool published = is_published(source, source->behind);
+	const OutboxLogScan *scan = source->merge.at;
 	bool isnull;
-	uint64 bit;
 
-	if (source->passed == NULL)
-		return published;
-	bit = outbox_log_hash(DatumGetInt64(heap_getattr(scan->tuple, LOG_AGG_KEY, scan->desc, &isnull))) % PASSED_BITS;
-	if (!published)
-		source->passed[bit / 8] |= 1 << bit % 8;
-	else if (source->passed[bit / 8] & 1 << bit % 8)
-		return outbox_ledger_settled_at(source->ledger, source->behind) <= source->began_at;
-	return published;
+	return outbox_log_hash(DatumGetInt64(heap_getattr(scan->tuple, LOG_AGG_KEY, scan->desc, &isnull))) % PASSED_BITS;
+}
+
+static bool
+has_passed(const LogSource *source, uint64 bit)
+{
+	return (source->passed[bit / 8] & 1 << bit % 8) != 0;
+}
+
+/* An event that the scan has passed can be published later, and then its successors too. Those would come without it. */
+static bool
+follows_passed(const LogSource *source)
+{
+	return source->passed != NULL && (source->has_restarted || has_passed(source, aggregate_bit(source))) &&
+		   outbox_ledger_settled_at(source->ledger, source->behind) > source->began_at;
+}
+
+/* Notes an unpublished event. If nothing holds it back, a relay may have sent it, and have failed before recording that. */
+static void
+pass(LogSource *source, const OutboxRow *row)
+{
+	uint64 bit = aggregate_bit(source);
+	int state = has_delivery(source, source->behind) ? source->delivery_state : DELIVERY_RETRY;
+	bool may_be_in_stream = !has_passed(source, bit) && state == DELIVERY_RETRY && row->not_before <= outbox_unix_us(source->began_at);
+
+	if (state == DELIVERY_DISCARDED || source->only_counts)
+		return;
+	source->passed[bit / 8] |= 1 << bit % 8;
+	job_passed.at = source->began_at;
+	if (may_be_in_stream && job_passed.unsure_from == 0)
+		job_passed.unsure_from = row->created_at - outbox_unix_us(0);
+}
+
+OutboxReplayPassed
+outbox_replay_log_passed(void)
+{
+	return job_passed;
 }
 
 /* The stream may have had an event before the replay was requested, although its relay has not recorded that yet. */
@@ -274,22 +301,28 @@ advance(LogSource *source)
 	return source->looked_at;
 }
 
-/* Whether the row where the scan stands is to be sent; row NULL: all that is published is. The payload is left where it is. */
+/* Whether the row where the scan stands is to be sent. It is read if the caller needs it, but its payload is left where it is. */
 static bool
-is_wanted(LogSource *source, OutboxLogRow *row, Datum *payload)
+is_wanted(LogSource *source, bool needs_row, OutboxLogRow *row, Datum *payload)
 {
 	const OutboxLogScan *scan = source->merge.at;
+	bool published;
 
 	source->behind = outbox_log_scan_position(scan);
-	if (!may_be_sent(source, scan))
+	published = is_published(source, source->behind);
+	if (published ? follows_passed(source) : source->passed == NULL)
 		return false;
-	if (row == NULL)
+	if (published && !needs_row)
 		return true;
 	MemoryContextReset(source->row_memory);
 	MemoryContextSwitchTo(source->row_memory);
 	*payload = outbox_log_scan_head(scan, scan->tuple, row);
 	outbox_held_head_to_utf8(&row->row);
-	return !source->filtered || outbox_replay_filter_matches(&source->filter, source->envelope, &row->row);
+	if (source->filtered && !outbox_replay_filter_matches(&source->filter, source->envelope, &row->row))
+		return false;
+	if (!published)
+		pass(source, &row->row);
+	return published;
 }
 
 static OutboxSourceResult
@@ -308,7 +341,7 @@ next(OutboxReplaySource *base, OutboxRow *row)
 	}
 	while (result == OUTBOX_SOURCE_LATER && advance(source))
 	{
-		if (!is_wanted(source, &found, &payload))
+		if (!is_wanted(source, true, &found, &payload))
 			continue;
 		*row = found.row;
 		outbox_log_scan_payload(row, payload);
@@ -333,7 +366,7 @@ outbox_replay_log_count(OutboxReplaySource *base, int64 *count)
 
 	source->only_counts = true;
 	while (advance(source))
-		*count += is_wanted(source, source->filtered ? &row : NULL, &payload);
+		*count += is_wanted(source, source->filtered, &row, &payload);
 	more = source->merge.at != NULL;
 	MemoryContextSwitchTo(caller);
 	rest(base);
@@ -433,6 +466,8 @@ outbox_replay_log_open(const OutboxReplayJob *job, OutboxDatabase *database, con
 	source->batch_id = job->batch_id;
 	source->checked_moves = -1;
 	source->passed = outbox_replay_is_log(job) ? palloc0(PASSED_BITS / 8) : NULL;
+	source->began_at = job_passed.at != 0 ? job_passed.at : job->passed_at;
+	source->has_restarted = source->began_at != 0;
 	source->envelope = envelope;
 	outbox_replay_filter_of(job, &source->filter);
 	source->filtered = job->subject != NULL || job->event_type != NULL || job->aggregate_type != NULL ||

@@ -25,6 +25,7 @@ outbox_replay_is_log(const OutboxReplayJob *job)
 extern OutboxReplaySource *outbox_replay_log_open(const OutboxReplayJob *job, OutboxDatabase *database,
 												  const OutboxEnvelope *envelope, int64 behind);
 extern bool outbox_replay_log_count(OutboxReplaySource *source, int64 *count);
+extern OutboxReplayPassed outbox_replay_log_passed(void);
 
 /* The source ends after this position, and goes on when the limit is raised. */
 extern void outbox_replay_log_limit(OutboxReplaySource *source, int64 position);

@@ -108,6 +108,10 @@ outbox_replay_takeover_open(const OutboxReplayJob *job, OutboxDatabase *database
 	source->base.next = next;
 	source->base.rest = rest;
 	source->base.close = close_source;
+	/* The source does not know when an event was published, so it cannot leave those out. */
+	if (job->passed_at != 0)
+		strlcpy(source->base.note, "it has passed unpublished events, and may have sent their successors without them after a restart",
+				sizeof(source->base.note));
 	source->memory = memory;
 	source->job = job;
 	source->envelope = envelope;

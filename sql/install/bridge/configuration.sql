@@ -35,7 +35,8 @@ BEGIN
         WHERE e.key ^@ 'stream ' OR e.key ^@ 'replay '
         UNION ALL SELECT 'source', to_jsonb(s) FROM outbox.event_source() s WHERE s <> ''
         UNION ALL SELECT 'rewound', to_jsonb(b.rewound_at) FROM outbox.bridge_source b WHERE b.rewound_at IS NOT NULL
-        UNION ALL SELECT 'repeated', to_jsonb(p) FROM outbox.repeated_positions() p WHERE p <> '{}'
+        UNION ALL SELECT 'repeated', jsonb_object_agg(p.since, p.positions)
+                  FROM outbox.repeated_positions() p HAVING count(*) > 0
         UNION ALL SELECT 'route ' || r.aggregate_type, to_jsonb(r) FROM outbox.routing r
         UNION ALL SELECT 'pause ' || ARRAY[p.aggregate_type, p.subject]::text, to_jsonb(p) FROM outbox.pauses p
         UNION ALL SELECT concat('loss ', l.life, ' ', l.stream), to_jsonb(l) FROM outbox.stream_loss l

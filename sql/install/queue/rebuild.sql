@@ -1,5 +1,5 @@
 -- ------------------------------------------------- history, and then live
--- src/consume/README.md explains the stages. The kit borrows all but the four functions at the end.
+-- src/consume/README.md explains the stages. The kit borrows all but the functions from outbox.has_removed_events() on.
 
 CREATE FUNCTION outbox.rebuild_stage(s outbox.subscription) RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
@@ -84,7 +84,10 @@ COMMENT ON FUNCTION outbox.hold_queue_for IS 'what outbox.hold_queue() does, for
 CREATE FUNCTION outbox.replay_covers(live outbox.subscription, subject text, aggregate_type text) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT ($2 IS NULL OR $2 = $1.subject OR $2 LIKE '%>' AND $1.subject ^@ rtrim($2, '>')
-            OR $1.subject IN ('', '>') AND $2 ~ '^[^.]*[.]>$')
+            OR $1.subject IN ('', '>') AND $2 ~ '^[^.]*[.]>$' AND NOT EXISTS (
+                SELECT FROM outbox.routing r
+                WHERE (r.subject_template ^@ rtrim($2, '>') COLLATE "default")
+                      <> (r.stream = coalesce($1.route, $1.stream) COLLATE "default")))
        AND ($3 IS NULL OR $3 = ANY ((string_to_array($1.subject, '.'))[2:64])
             OR ARRAY[$3] = ARRAY(SELECT r.aggregate_type::text COLLATE "default" FROM outbox.routing r
                                  WHERE r.stream = coalesce($1.route, $1.stream) COLLATE "default"))
@@ -98,6 +101,7 @@ RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
     latest record;
+    job record;
     flaw text;
 BEGIN
     SELECT r.*, bool_or(r.state IN ('queued', 'running')) OVER () AS any_runs,
@@ -115,11 +119,15 @@ BEGIN
             HINT = 'If another database has replayed all its events after the hold, and its outbox.replays shows done, '
                    'pass replay_is_done => true.';
     END IF;
+    SELECT * INTO job FROM jsonb_to_record(outbox.recorded_replay(latest.batch_id)) j (
+        has_end boolean, lacks_oldest boolean, passed_at timestamptz, unsure_from timestamptz,
+        takeover_position bigint);
     flaw := CASE
-        WHEN NOT FOUND THEN NULL
+        WHEN latest.batch_id IS NULL THEN NULL
         WHEN latest.any_runs THEN 'A replay into it is not done yet.'
         WHEN latest.state <> 'done' THEN format('The last replay into it is %s.', latest.state)
-        WHEN least(latest.requested_at, latest.to_time) < held_at OR latest.source IN ('archive', 'clickhouse')
+        WHEN job.has_end THEN 'The last replay into it has an end, so later events may be missing.'
+        WHEN latest.requested_at < held_at OR latest.source IN ('archive', 'clickhouse')
         THEN 'The last replay into it ends before the hold, so events in between would be missing.'
         WHEN latest.target_prefix IS DISTINCT FROM prefix COLLATE "C"
         THEN format('The last replay into it has the target_prefix %L.', latest.target_prefix)
@@ -135,21 +143,24 @@ BEGIN
               AND (r.from_time > coalesce(latest.from_time, '-infinity') OR r.from_position > latest.from_position
                    OR r.event_type IS NOT NULL OR NOT outbox.replay_covers(live, r.subject, NULL)))
         THEN 'An earlier replay into it has left out older events, which now follow newer ones.'
-        -- A run does not know which unpublished events an earlier one has passed.
-        WHEN EXISTS (SELECT FROM outbox.replays r
-                     WHERE r.target_stream = stream COLLATE "C" AND r.runs > 1
-                       AND outbox.redriven_between(r.requested_at, r.finished_at, r.to_position))
-        THEN 'A failed event was sent during a replay that was interrupted, which may have sent its successors alone.'
+        -- The source does not know when an event was published.
+        WHEN job.passed_at IS NOT NULL AND job.takeover_position IS NOT NULL AND latest.runs > 1
+        THEN 'The last replay into it has passed an unpublished event, and may have sent its successors alone.'
+        WHEN job.unsure_from < held_at
+        THEN 'The last replay into it has passed an event from before the hold that was not published yet.'
         WHEN live.subject IN ('', '>') AND num_nonnulls(latest.subject, latest.aggregate_type) = 0
              AND EXISTS (SELECT FROM outbox.routing)
         THEN 'It has the events of all routes, and neither the replay nor the queue has a filter.' END;
     IF flaw IS NOT NULL THEN
         RAISE object_not_in_prerequisite_state
             USING MESSAGE = format('cannot rebuild queue "%s" from stream "%s"', live.durable, stream), DETAIL = flaw,
-            HINT = 'After the hold, replay all events of the queue into a new stream, and wait until outbox.replays '
-                   'shows done. With routes, filter it by the stream''s subjects, such as ''outbox.>''.';
-    ELSIF FOUND AND partial IS NOT TRUE AND (latest.from_time IS NOT NULL OR latest.from_position > 1
-                                             OR outbox.has_removed_events() AND NOT latest.follows_archive) THEN
+            HINT = 'After the hold, end pauses, and wait until the backlog is published. Then replay all events of the '
+                   'queue into a new stream, and wait until outbox.replays shows done. '
+                   'With routes, filter it by the stream''s subjects, such as ''outbox.>''.';
+    ELSIF latest.batch_id IS NOT NULL AND partial IS NOT TRUE
+        AND (latest.from_time IS NOT NULL OR latest.from_position > 1
+             OR (job.lacks_oldest OR outbox.has_removed_events()) AND NOT latest.follows_archive)
+    THEN
         RAISE object_not_in_prerequisite_state
             USING MESSAGE = format('stream "%s" may lack the oldest events', stream),
             DETAIL = 'Its replay has a start, or this database has removed old events.',
@@ -361,24 +372,25 @@ CALL outbox.declare_reason('rebuild_failed', 'critical', found_by => 'outbox.reb
     section => 'Queue is rebuilt', meaning => 'a queue stays held, because its history was empty or incomplete',
     remedy => 'Replay into a new stream, and rebuild the queue again.');
 
-CREATE FUNCTION outbox.has_removed_events() RETURNS boolean
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    RETURN outbox.removed_between(1, 9223372036854775807, '-infinity', 'infinity') IS NOT NULL
-        -- A move from the kit leaves the published events there.
-        OR to_regnamespace('outbox_kit') IS NOT NULL;
-END $$;
-COMMENT ON FUNCTION outbox.has_removed_events IS 'whether a replay of the log lacks the oldest events';
+-- A move from the kit leaves the published events in the schema outbox_kit, which the user drops later.
+CREATE TABLE outbox.kit_move (
+    noted_at timestamptz NOT NULL
+);
+COMMENT ON TABLE outbox.kit_move IS 'has a row if this database had the kit before the extension';
+SELECT pg_catalog.pg_extension_config_dump('outbox.kit_move', '');
+INSERT INTO outbox.kit_move SELECT pg_catalog.now() WHERE pg_catalog.to_regnamespace('outbox_kit') IS NOT NULL;
 
-CREATE FUNCTION outbox.redriven_between(began timestamptz, ended timestamptz, up_to bigint) RETURNS boolean
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    RETURN EXISTS (SELECT FROM outbox.delivery d
-                   WHERE d.state = 'd' AND d.position <= up_to
-                     AND outbox.settled_at(d.position) BETWEEN began AND ended);
-END $$;
-COMMENT ON FUNCTION outbox.redriven_between IS
-'whether an event up to this position that had failed was published in this time';
+CREATE FUNCTION outbox.has_removed_events() RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM outbox.kit_move)
+$$;
+COMMENT ON FUNCTION outbox.has_removed_events IS 'whether a replay lacks old events of which its job does not know';
+
+CREATE FUNCTION outbox.recorded_replay(batch_id uuid) RETURNS jsonb
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT to_jsonb(j) FROM outbox.replay_job j WHERE j.batch_id = $1
+$$;
+COMMENT ON FUNCTION outbox.recorded_replay IS 'all columns of a replay''s job';
 
 CREATE FUNCTION outbox.hold_queue(
     stream text, durable text, role name DEFAULT NULL, subject text DEFAULT NULL, partitions integer DEFAULT NULL,

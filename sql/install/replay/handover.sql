@@ -168,7 +168,7 @@ BEGIN
         UPDATE outbox.replay_job j
         SET from_position = job.from_position, to_position = job.to_position, ranges = job.ranges,
             takeover_position = job.takeover_position, takeover_from_time = job.takeover_from_time,
-            takeover_by_aggregate = job.takeover_by_aggregate
+            takeover_by_aggregate = job.takeover_by_aggregate, lacks_oldest = job.lacks_oldest
         WHERE j.batch_id = batch_id RETURNING j.*;
     UPDATE outbox.handed_replay h SET step = NULL WHERE h.batch_id = batch_id;
 END $$;

@@ -39,7 +39,11 @@ CREATE TABLE outbox.replay_job (
     note             text,
     takeover_position     bigint,                   -- the source gives what the log lacks up to this position,
     takeover_from_time    timestamptz,              -- from this time on,
-    takeover_by_aggregate boolean                   -- and finds it by its index of the aggregates
+    takeover_by_aggregate boolean,                  -- and finds it by its index of the aggregates
+    has_end          boolean,                       -- to_position or to_time was given
+    lacks_oldest     boolean,                       -- retention had removed events of its range
+    passed_at        timestamptz,                   -- the start of the first run that has passed an unpublished event
+    unsure_from      timestamptz                    -- created_at of the first such event that a stream may have had
 );
 COMMENT ON TABLE outbox.replay_job IS 'replays that were asked for; read it through outbox.replays and outbox.replay_progress';
 

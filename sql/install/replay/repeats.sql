@@ -57,7 +57,8 @@ COMMENT ON FUNCTION outbox.repeats_in_source IS 'the events of a replay that onl
 CREATE FUNCTION outbox.overtaking_position(job outbox.replay_job, subject_is_type boolean) RETURNS bigint
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 DECLARE
-    positions int8multirange := outbox.repeated_positions() * int8multirange(int8range(job.from_position, NULL));
+    positions int8multirange := (SELECT coalesce(range_agg(p.positions), '{}') FROM outbox.repeated_positions() p)
+        * int8multirange(int8range(job.from_position, NULL));
     whole outbox.replay_job := job;
 BEGIN
     IF positions = '{}' THEN
@@ -81,15 +82,15 @@ BEGIN
                             ELSE outbox.subject_of(r.aggregate_type, r.aggregate_id, r.event_type, r.subject)
                         END) IS TRUE) AS is_sent
             FROM repeated r),
-        aggregates AS (
-            SELECT min(j.position) FILTER (WHERE j.is_sent) AS first_sent,
-                   max(j.position) FILTER (WHERE NOT j.is_sent) AS last_left
-            FROM judged j
-            GROUP BY j.aggregate_type, j.aggregate_id)
-        SELECT min(a.first_sent) FROM aggregates a WHERE a.first_sent < a.last_left);
+        followed AS (
+            SELECT j.position, j.is_sent, max(j.position) FILTER (WHERE j.is_sent) OVER (
+                       PARTITION BY j.aggregate_type, j.aggregate_id ORDER BY j.position) AS last_sent
+            FROM judged j)
+        SELECT min(f.last_sent) FROM followed f JOIN outbox.repeated_positions() p ON f.position <@ p.positions
+        WHERE NOT f.is_sent AND f.last_sent > p.since);
 END $$;
 COMMENT ON FUNCTION outbox.overtaking_position IS
-'the first repeated event that a replay would send without a later repeated one of its aggregate, or null';
+'a repeated event that a replay would send without a later one whose first copy may be older, or null';
 
 -- A replay with positions reads only the log, so it must still end before the next takeover.
 CREATE FUNCTION outbox.unfiltered_replay(asked outbox.replay_job) RETURNS text

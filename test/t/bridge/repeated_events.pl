@@ -222,5 +222,44 @@ within(2, sub { on(q{SELECT count(*) FROM pg_stat_activity WHERE backend_type = 
 $blocker->quit;
 is(result_of($_), "0|0\n", 'a call that begins meanwhile waits') foreach @calls;
 
+# ------------------------------------------------------------- two takeovers
+
+# The sidecar fails when it has read the events. Returns a time at which the first one is published.
+sub repeat_event
+{
+	my ($id, $type, @later) = @_;
+
+	$nats->freeze;
+	source_sql($source, 'app',
+		"SELECT outbox.enqueue('day', '$id', t, '{}') FROM unnest('{@{[ join(',', $type, @later) ]}}'::text[]) t");
+	wait_for_query($node, 'postgres', "SELECT count(*) = 1 FROM outbox.events WHERE event_type = '$type'");
+	remove_sidecar();
+	$nats->thaw;
+	start_sidecar();
+	wait_for_query($node, 'postgres',
+		"SELECT count(published_at) = 1 FROM outbox.events WHERE event_type = '$type'");
+	wait_for_query($source, 'shop',
+		"SELECT NOT EXISTS (SELECT FROM outbox.source_event e JOIN outbox.source_receipt r ON e.n <@ r.open"
+		  . " WHERE e.event_type = '$type')");
+	return on('SELECT now()');
+}
+
+my $morning = on('SELECT now()');
+my $midnight = repeat_event(1, 'before_midnight');
+repeat_event(1, 'after_midnight');
+like(outcome("aggregate_type => 'day', from_time => '$morning', to_time => '$midnight'"),
+	qr/^00000 /, 'a replay may end between two takeovers that have each repeated an event of one aggregate');
+
+# The first copy of an event that both takeovers repeat may be older than what the first of them has published.
+$morning = on('SELECT now()');
+on(q{SELECT outbox.pause(subject => 'outbox.day.2.twice')});
+wait_bridge($node, 'postgres', 'saved') or die 'not saved';
+repeat_event(2, 'once', 'twice');
+repeat_event(3, 'unrelated');
+on(q{SELECT outbox.resume(subject => 'outbox.day.2.twice')});
+wait_for_query($node, 'postgres', q{SELECT count(published_at) = 1 FROM outbox.events WHERE event_type = 'twice'});
+like(outcome("aggregate_type => 'day', from_time => '$morning', event_type => 'once'"),
+	qr/^55000 /, 'but it may not leave out an event that both have repeated');
+
 check_no_crash($node);
 done_testing();

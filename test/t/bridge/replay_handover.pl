@@ -184,6 +184,25 @@ outcome_of($open_end);
 is(join(' ', map { attribute($_, 'type') } $nats->dump('DOUBT')), 'in_doubt',
 	'and has it, although its sidecar crashes');
 
+# ------------------------------------- an event is published after it was passed
+
+outcome(q{pause('receipt')});
+source_sql($source, 'app', q{
+	SELECT outbox.enqueue('receipt', '1', 'passed', '{}');
+	SELECT count(outbox.enqueue('order', i::text, 'between', '{}')) FROM generate_series(1, 60) i});
+wait_until(60, sub { $nats->dump('OUTBOX', 'outbox.order.60.between') });
+source_sql($source, 'owner', q{SELECT outbox.grant_consumer('app')});
+on_call(q{SELECT outbox.hold_queue('OUTBOX', 'totals', role => 'app')});
+my $passing = ask("replay(from_time => '$before', target_stream => 'PASSING', target_prefix => 'passing', rate => 20)");
+wait_on_call("SELECT done > 1 FROM outbox.replays WHERE batch_id = '$passing'");
+replace_by($first, 'fast');
+outcome_of($passing);
+like(job($passing, 'note'), qr/successors without them/, 'a successor cannot know what it must leave out, and says so');
+my $rebuild = q{SELECT outbox.rebuild_queue('OUTBOX', 'totals', 'PASSING', 'passing', partial => true)};
+like(($source->psql('shop', $rebuild))[2], qr/passed an unpublished event/, 'no queue is rebuilt from that replay');
+outcome(q{resume('receipt')});
+source_sql($source, 'app', q{SELECT outbox.unsubscribe('OUTBOX', 'totals')});
+
 # ------------------------------------------------------- replays that cannot go on
 
 like(outcome_of($query), qr/^stopped\|\|.*only the sidecar that began it/, 'it cannot go on with a query');

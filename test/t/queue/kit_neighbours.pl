@@ -158,5 +158,11 @@ ok(wait_until(60, sub { drain() =~ m{^(?=.*d/1)(?=.*b/1.*b/2.*b/3)(\S+ ?){4}$} }
 is(sql('SELECT duplicates, missed, doubts FROM outbox.subscriptions'), '0|0|0', 'nothing is repeated or missed');
 check_library_calls('after the move', 'auditor');
 
+sql(q{DROP SCHEMA outbox_kit CASCADE; SELECT outbox.hold_queue('OUTBOX', 'billing');
+	SELECT outbox.replay(target_stream => 'LATER', target_prefix => 'later')});
+wait_for_query($node, 'shop', q{SELECT state = 'done' FROM outbox.replays});
+like(error_of(q{SELECT outbox.rebuild_queue('OUTBOX', 'billing', 'LATER', 'later')}), qr/may lack the oldest/,
+	'a rebuild knows that the log lacks the events of the kit');
+
 check_no_crash($node);
 done_testing();

@@ -2,7 +2,6 @@
 use strict;
 use warnings;
 
-use JSON::PP;
 use OutboxHealth;
 use OutboxQueue;
 use OutboxRebuild;
@@ -65,27 +64,23 @@ replay('TWICE', sprintf(q{from_time => '%s'}, sql('SELECT max(created_at) FROM o
 replay('TWICE');
 is_refused(rebuild_from('TWICE'), 55000, 'follow newer ones', 'and a whole replay behind a later part');
 
-sub limit_messages
-{
-	return $nats->api('STREAM.UPDATE.OUTBOX',
-		encode_json({ %{ $nats->stream_config('OUTBOX') }, max_msg_size => $_[0] }));
-}
-
-limit_messages(2000);
-sql(q{SELECT outbox.enqueue_text('file', '1', 'large', repeat('x', 5000))});
-becomes('SELECT count(*) = 1 FROM outbox.dead_letters');
-limit_messages(-1);
-my $job = q{FROM outbox.replays WHERE target_stream = 'BROKEN'};
-on_call(q{SELECT outbox.replay(target_stream => 'BROKEN', target_prefix => 'broken', rate => 20)});
-becomes("SELECT done > 0 $job");
-on_call("SELECT outbox.replay_cancel(batch_id) $job; SELECT outbox.redrive()");
-becomes(q{SELECT publish_state = 'published' FROM outbox.events WHERE aggregate_type = 'file'});
-on_call("SELECT outbox.replay_resume(batch_id) $job");
-becomes("SELECT state = 'done' $job");
-is_refused(rebuild_from('BROKEN'), 55000, 'failed event', 'and an interrupted one during which an event was redriven');
+replay('SHORT', 'to_position => 30');
+is_refused(rebuild_from('SHORT', 'partial => true'), 55000, 'has an end', 'and one that was given an end');
 
 remedy('queue_rebuilding', run => 1) =~ /resume_subscription/ or die 'the remedy does not give up';
 has_each_change(0, 'to give up a hold loses and repeats nothing');
+
+# --- an event from before the hold that is not recorded as published, although the stream may have it
+on_call(q{SELECT outbox.pause('order')});
+becomes('SELECT count(*) = 1 FROM outbox.pauses');
+sql('UPDATE orders SET total = total + 1 WHERE id = 1');
+wait_for_query(relay_node(), 'postgres', 'SELECT count(*) = 1 FROM outbox.events WHERE published_at IS NULL');
+on_call(step('hold_queue'));
+replay('UNSURE');
+is_refused(rebuild_from('UNSURE'), 55000, 'not published yet', 'a replay that has passed it is refused');
+on_call(q{SELECT outbox.resume('order')});
+change_orders(1);
+remedy('queue_rebuilding', run => 1);
 
 # --- a history without a message for the queue, as another database may have replayed it
 on_call(step('hold_queue'));
@@ -126,12 +121,25 @@ healthy('after that');
 
 # --- a publisher that has removed its oldest events
 on_call(step('hold_queue'));
-sql(sql(q{SELECT to_regclass('outbox.source_event')})
-	? q{SELECT outbox.source_trim(r, '0', NULL) FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1}
-	: q{SELECT outbox.purge('0')});
+if (with_kit())
+{
+	my $trim = q{SELECT outbox.source_trim(r, '0', NULL) FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1};
+
+	replay('KEPT');
+	is_refused("RESET ROLE; BEGIN; $trim; " . rebuild_from('KEPT') =~ s/BEGIN;//r,
+		55000, 'may lack the oldest', 'no rebuild on a source that has trimmed');
+}
+relay_node()->safe_psql('postgres', q{SELECT outbox.purge('0')});
 change_orders(1);
 replay('RECENT');
 is_refused(rebuild_from('RECENT'), 55000, 'may lack the oldest', 'no rebuild from what retention has left');
+
+remedy('queue_rebuilding', run => 1);
+sql(q{SELECT outbox.enqueue('order', 'late', 'reminded', '{}', not_before => now() + interval '1 h')});
+wait_for_query(relay_node(), 'postgres', q{SELECT count(*) = 1 FROM outbox.events WHERE aggregate_id = 'late'});
+on_call(step('hold_queue'));
+replay('SCHEDULED');
+is(error_of(rebuild_from('SCHEDULED', 'partial => true')), '', 'an event that is not due does not prevent a rebuild');
 
 on_call(step('hold_queue') . rebuild_from('ABSENT', $DONE));
 stop_loop('handler');

@@ -34,6 +34,9 @@ change_orders(3);
 on_call("SELECT outbox.hold_queue($queue, role => 'app')");
 replay_all('ALL');
 like(error_of(rebuild_orders('ALL')), qr/events of all routes/, 'without any filter, other routes would get in');
+on_call(q{SELECT outbox.replay(subject => 'outbox.>', target_stream => 'OTHER', target_prefix => 'other')});
+becomes(q{SELECT state = 'done' FROM outbox.replays WHERE target_stream = 'OTHER'});
+like(error_of(rebuild_orders('OTHER')), qr/may leave out/, 'the subjects of another stream are no filter for it');
 
 start_loop($_) foreach qw(writer handler);
 app("SELECT outbox.subscribe_queue($queue, subject => 'orders.{partition}.>')");
