@@ -11,7 +11,7 @@
  *
  * Two more bound what any relay can reach. --unacked: messages made beforehand,
  * no window, an ack for the last one only; the server does nothing but store.
- * With --rate, these and asynchronous messages go in bursts, a millisecond apart.
+ * With --rate, these and asynchronous messages go in bursts, at least a millisecond apart.
  * --sync with --rate: the time from the call to the stream's own time stamp.
  *
  * The main thread publishes, the library's threads call on_ack(); what both
@@ -230,7 +230,7 @@ static void
 keep_rate(int64_t start, long sent)
 {
 	while (options.rate > 0 && (now_us() - start) * options.rate < sent * 1000000)
-		nanosleep(&(struct timespec) {.tv_nsec = 1000000}, NULL);
+		nanosleep(&(struct timespec) {.tv_nsec = options.rate < 1000 ? 999999999 / options.rate : 1000000}, NULL);
 }
 
 static void

@@ -144,8 +144,7 @@ report_sidecars() {
 	compare_row "a backlog of $backlog: drain, events/s" drain
 	compare_row 'the same: CPU time of the source, the sidecar and NATS, us an event' drain_us 1
 	target "an idle source's CPU time / release $release" ratio_percent_idle at_most 1.05
-	target "commit to stream at 200/s / release $release, medians" ratio_ms_200 at_most 1.05
-	target "commit to stream at 200/s / release $release, 99th percentiles" ratio_p99_ms_200 at_most 1.1
+	target "the source's CPU time at 200/s / release $release" ratio_percent_200 at_most 1.05
 	# Later releases have these gains already.
 	if [ "$release" = 1.7.0 ]; then
 		target "the source's CPU time at 20/s / release $release" ratio_percent_20 at_most 0.43

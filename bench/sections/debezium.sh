@@ -7,16 +7,17 @@
 #   extension    the extension
 #   kit          the kit, and outbox-sidecar with its default settings
 #   libnats      no database: a drain with acknowledgements, and one without as "unacked", the limit of nats-server
+#   nothing      the writers alone, with a function that stores no event
 #
 # A product's database has its name, and its figures are named PRODUCT_FIGURE.
 
 # shellcheck source=bench/sections/bridge.sh
 . "$WORK/src/bench/sections/bridge.sh"
 
-read -ra PRODUCTS <<<"${BENCH_PRODUCTS:-debezium extension kit libnats defaults}"
+read -ra PRODUCTS <<<"${BENCH_PRODUCTS:-debezium extension kit libnats nothing defaults}"
 ROWS=${BENCH_ROWS:-writers latency drain equal}
 # The kit's latency is also measured with these values of outbox.bridge_read_interval, as the products kit_VALUE.
-read -ra READ_INTERVALS <<<"${BENCH_READ_INTERVALS:-}"
+read -ra READ_INTERVALS <<<"${BENCH_READ_INTERVALS-4 20}"
 BACKLOG=${BENCH_EVENTS:-$(pick 10000 100000 500000)}
 RUN_SECONDS=${BENCH_SECONDS:-$(pick 1 4 15)}
 WARM_UP_EVENTS=$(pick 10000 200000 500000)
@@ -254,6 +255,10 @@ measure_product() {
 }
 
 measure_libnats() {
+	if has_row latency; then
+		run_limit --count $((RATE * RUN_SECONDS)) --rate "$RATE" --headers full --send-asap
+		record libnats_percent "$(divide "$cpu" $((RUN_SECONDS * 10000)) 2)"
+	fi
 	if has_row drain; then
 		drain_by_libnats libnats --headers full
 		drain_by_libnats unacked --headers full --unacked
@@ -264,9 +269,21 @@ measure_libnats() {
 	fi
 }
 
+measure_writers_alone() {
+	fresh_postgres "shared_preload_libraries = ''"
+	sql -c 'CREATE DATABASE "nothing"'
+	set_up_side nothing nothing.sql
+	send nothing -c "$WRITERS" -t 1000
+	send nothing -c "$WRITERS" -T "$RUN_SECONDS"
+	record nothing_commits $(($(wc -l <"$sent") / RUN_SECONDS))
+	stop_postgres
+}
+
 take_product_turn() {
 	if [ "$1" = libnats ]; then
 		measure_libnats
+	elif [ "$1" = nothing ]; then
+		! has_row writers || measure_writers_alone
 	elif [[ $1 != defaults || $round = 1 ]]; then
 		measure_product "$1"
 	fi
@@ -279,7 +296,7 @@ is_recorded() { [ -n "${figures[$1]:-}" ]; }
 # Records NAME_FIGURE_ratio for each figure that tuned Debezium has too.
 record_debezium_ratios() {
 	local name figure
-	for name in defaults {extension,kit,libnats,unacked}{,_bare} "${READ_INTERVALS[@]/#/kit_}"; do
+	for name in defaults nothing {extension,kit,libnats,unacked}{,_bare} "${READ_INTERVALS[@]/#/kit_}"; do
 		for figure in rate bytes cpu_us nats_us mb p50_ms p99_ms percent whole_percent commits; do
 			if is_recorded "${name}_$figure" && is_recorded "debezium_$figure"; then
 				record_ratios "${name}_${figure}_ratio" "${name}_$figure" "debezium_$figure"
@@ -312,6 +329,7 @@ label_of() {
 		debezium) echo 'Debezium, tuned' ;;
 		defaults) echo 'Debezium, defaults (one round)' ;;
 		libnats*) echo 'no relay: libnats alone' ;;
+		nothing) echo 'no outbox: only the UPDATE' ;;
 		unacked*) echo 'the same, without acknowledgements' ;;
 		kit_[0-9]*) echo "the kit, reading every ${1#kit_} ms" ;;
 		*) echo "the ${1%_bare}" ;;
@@ -395,10 +413,12 @@ report_debezium() {
 		products_table "debezium defaults extension kit ${READ_INTERVALS[*]/#/kit_}" 'p50_ms:2:median latency, ms' \
 			'p99_ms:1:p99, ms' "percent:2:the product's CPU in the database" \
 			'whole_percent:1:the whole database, with the writers' 'outside_percent:1:the JVM or the sidecar'
+		! is_recorded libnats_percent ||
+			printf '\n%s\n' "To publish at this rate with libnats alone takes $(cell_of libnats_percent 2). The extension does that in the database."
 	fi
 	if has_row writers; then
 		printf '\n%s\n\n' "**$WRITERS writers at full speed, for $RUN_SECONDS s.** A transaction has an UPDATE and one event."
-		products_table 'debezium defaults extension kit' commits:0:commits/s 'behind:0:events not yet published at the end'
+		products_table 'debezium defaults extension kit nothing' commits:0:commits/s 'behind:0:events not yet published at the end'
 	fi
 	edition_targets extension 1.6 2 0.2 0.05 1 1.3 0.05
 	edition_targets kit 1 1.3 0.7 1 1 1 0.25
