@@ -16,10 +16,9 @@
 #include "bridge/statement.h"
 #include "log/catalog.h"
 #include "runtime/clock.h"
+#include "runtime/settings.h"
 
-/* PACE: a read costs the source as much as many events do. Without a backlog, reads begin at least so far apart. */
-#define PACE_MS 22
-#define IDLE_NAP_MS 50 /* trades the wait of the first event against the CPU time of an idle source */
+#define IDLE_NAP_MS 50 /* an idle source is asked so often, unless the interval is longer */
 
 #define BOOKKEEPING_US USECS_PER_SEC
 #define IDLE_US USECS_PER_SEC
@@ -175,18 +174,19 @@ outbox_choice_drop_offer(void)
 	standing = NULL;
 }
 
-/* The naps grow with the time since the last event. */
+/* PACE: a read costs the source as much as many events do, so reads keep their interval. The naps grow with the time since the last event. */
 long
 outbox_choice_nap(OutboxCall last)
 {
 	int64 now = outbox_clock_now();
-	long shortest = Max(PACE_MS - (now - looked_at) / 1000, OUTBOX_MIN_NAP_MS);
+	long longest = Min(2 * outbox_bridge_read_interval, IDLE_NAP_MS);
+	long shortest = Max(outbox_bridge_read_interval - (now - looked_at) / 1000, OUTBOX_MIN_NAP_MS);
 
 	/* The bookkeeping goes into the pause between two pages, so that it delays no event. */
-	if (last == CALL_NEXT && bookkeeping_at <= looked_at + PACE_MS * INT64CONST(1000))
+	if (last == CALL_NEXT && bookkeeping_at <= looked_at + outbox_bridge_read_interval * INT64CONST(1000))
 	{
 		bookkeeping_at = now;
 		return 0;
 	}
-	return Min(Max((now - active_at) / 8000, shortest), IDLE_NAP_MS);
+	return Max(Min((now - active_at) / 8000, longest), shortest);
 }

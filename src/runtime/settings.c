@@ -46,6 +46,7 @@ int outbox_retry_base_delay;
 int outbox_retry_max_delay;
 int outbox_max_attempts;
 int outbox_max_pending;
+int outbox_bridge_read_interval;
 int outbox_lag_warning;
 int outbox_poison_policy;
 bool outbox_preserve_aggregate_order;
@@ -377,6 +378,9 @@ define_relay_settings(void)
 	DefineCustomIntVariable("outbox.max_waiting_aggregates", "Maximum number of aggregates that a relay keeps waiting.",
 							"These are scheduled, paused, retried and blocked aggregates. Each needs up to 128 bytes beside outbox.relay_memory. A relay that has this many reads no new events.",
 							&outbox_max_waiting_aggregates, 16000000, 1000, INT_MAX, PGC_SUSET, 0, NULL, NULL, NULL);
+	DefineCustomIntVariable("outbox.bridge_read_interval", "Time between a sidecar's reads of its source.",
+							"A shorter one lowers the latency, and costs the source more CPU time. A backlog is read without pauses. If no events come, it grows to twice this time, but not beyond 50 ms.",
+							&outbox_bridge_read_interval, 40, 2, 1000, PGC_SUSET, GUC_UNIT_MS, NULL, NULL, NULL);
 }
 
 static void

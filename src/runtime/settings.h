@@ -43,6 +43,7 @@ extern int	outbox_retry_base_delay;
 extern int	outbox_retry_max_delay;
 extern int outbox_max_attempts;
 extern int	outbox_max_pending;
+extern int outbox_bridge_read_interval;
 extern int	outbox_lag_warning;
 extern int outbox_poison_policy;
 extern bool outbox_preserve_aggregate_order;

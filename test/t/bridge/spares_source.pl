@@ -5,6 +5,7 @@ use warnings;
 
 use JSON::PP;
 use OutboxBridge;
+use OutboxLife qw(alter_system);
 use OutboxSource;
 use OutboxTest;
 use PostgreSQL::Test::Utils;
@@ -101,14 +102,26 @@ $node->safe_psql('postgres', q{ALTER ROLE sidecar SET log_statement = 'all'});
 bridge_to($node, 'postgres', $node);
 ok(wait_published($node, 'postgres', 3), 'the bridge works');
 
-# A slow machine only lowers the count.
-$offset = -s $node->logfile;
-my $began = time();
-source_sql($node, 'app', q{DO $$ BEGIN FOR i IN 1 .. 300 LOOP
-	PERFORM outbox.enqueue('order', '1', 'steady', '{}'); COMMIT; PERFORM pg_sleep(0.003); END LOOP; END $$});
-my $reads = calls() =~ tr/p//c;
-cmp_ok($reads, '<=', 10 + (time() - $began) * 55, 'steady events share reads, of which a second has about 50');
-ok(wait_published($node, 'postgres', 303) && wait_finished($node), 'and all of them are published');
+# Returns how often the sidecar asks for events beside a steady writer, and how many seconds that took.
+sub reads_beside_writer
+{
+	my $began = time();
+
+	$offset = -s $node->logfile;
+	source_sql($node, 'app', q{DO $$ BEGIN FOR i IN 1 .. 300 LOOP
+		PERFORM outbox.enqueue('order', '1', 'steady', '{}'); COMMIT; PERFORM pg_sleep(0.003); END LOOP; END $$});
+	my $cheap = () = slurp_file($node->logfile, $offset) =~ /execute .*source_next/g;
+	return ($cheap + calls() =~ tr/p//c, time() - $began);
+}
+
+# A slow machine only lowers the counts.
+alter_system($node, q{outbox.bridge_read_interval = '500 ms'});
+my ($reads, $seconds) = reads_beside_writer();
+cmp_ok($reads, '<=', 6 + $seconds * 5, 'reads keep to outbox.bridge_read_interval');
+alter_system($node, 'outbox.bridge_read_interval = DEFAULT');
+($reads, $seconds) = reads_beside_writer();
+cmp_ok($reads, '<=', 10 + $seconds * 30, 'steady events share reads, of which a second has about 25');
+ok(wait_published($node, 'postgres', 603) && wait_finished($node), 'and all of them are published');
 like(calls(), qr/o/, 'reads report the outcomes');
 unlike(calls(), qr/op/, 'and no probe holds those back, because outbox.flush() may wait for them');
 
