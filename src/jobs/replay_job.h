@@ -14,11 +14,15 @@
 #include "log/catalog.h"
 #include "runtime/shmem.h"
 
-/* The unpublished events that a job has left out. Each time is 0 if there is no such event. */
+#define OUTBOX_PASSED_BYTES (128 * 1024)
+
+/* The unpublished events that a job has left out. All is 0 if there are none. */
 typedef struct OutboxReplayPassed
 {
 	TimestampTz at; /* the start of the first run that has passed one */
-	TimestampTz unsure_from; /* created_at of the first one that a stream may have had */
+	TimestampTz due_at; /* none of them can be published earlier */
+	TimestampTz unsure_from; /* when the first one was enqueued that a stream may have had */
+	bytea *aggregates; /* a bitmap of OUTBOX_PASSED_BYTES */
 } OutboxReplayPassed;
 
 /* Texts in the server's encoding; NULL: not given. */
@@ -50,7 +54,7 @@ typedef struct OutboxReplayJob
 	int64		ahead;			/* of the run before: they are repeated now */
 	int64		reached;
 	char	   *stored;			/* what the streams have acknowledged to earlier runs */
-	TimestampTz passed_at; /* see OutboxReplayPassed */
+	OutboxReplayPassed passed; /* by earlier runs */
 } OutboxReplayJob;
 
 /* What a run writes into the row. */
@@ -66,7 +70,7 @@ typedef struct OutboxReplayFigures
 	const char *error;			/* NULL: none */
 	const char *note;			/* NULL or "": none */
 	const char *stored;			/* NULL: unchanged */
-	OutboxReplayPassed passed; /* by this process */
+	OutboxReplayPassed passed;
 } OutboxReplayFigures;
 
 /* What the row says. */

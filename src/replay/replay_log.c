@@ -38,9 +38,6 @@
 /* To begin the scans again costs about as much as to read so many rows. */
 #define WORTH_A_LEAP 100
 
-/* The aggregates of unpublished events are remembered in a bitmap of this size. */
-#define PASSED_BITS (1 << 20)
-
 /* The run asks again at once after OUTBOX_SOURCE_LATER, so the wait for a relay needs a pause here. */
 #define PAUSE_MS 5
 
@@ -61,8 +58,7 @@ typedef struct LogSource
 	int64		limit;			/* no row with a higher position is looked at yet */
 	uint64 claim; /* what the entry at claim_index held at the first look; 0: not looked at */
 	TimestampTz began_at; /* when the first row was read, by the first run that has passed an event */
-	bool has_restarted; /* an earlier run has passed events, and nobody knows their aggregates any more */
-	bits8 *passed; /* the aggregates of the unpublished events so far; NULL in a verify, which sends what it has found */
+	bool keeps_order; /* false in a verify, which sends what it has found */
 	MemoryContext memory;		/* of the source */
 	MemoryContext row_memory;
 
@@ -80,7 +76,8 @@ typedef struct LogSource
 	char		delivery_state;
 } LogSource;
 
-static OutboxReplayPassed job_passed;
+/* This outlasts a source, which a run opens again for each retry. */
+static OutboxReplayPassed passed;
 
 /* ------------------------------------------------------------ deliveries */
 
@@ -137,21 +134,34 @@ aggregate_bit(const LogSource *source)
 	const OutboxLogScan *scan = source->merge.at;
 	bool isnull;
 
-	return outbox_log_hash(DatumGetInt64(heap_getattr(scan->tuple, LOG_AGG_KEY, scan->desc, &isnull))) % PASSED_BITS;
+	return outbox_log_hash(DatumGetInt64(heap_getattr(scan->tuple, LOG_AGG_KEY, scan->desc, &isnull))) % (OUTBOX_PASSED_BYTES * UINT64CONST(8));
 }
 
 static bool
-has_passed(const LogSource *source, uint64 bit)
+has_passed_aggregate(const LogSource *source)
 {
-	return (source->passed[bit / 8] & 1 << bit % 8) != 0;
+	uint64 bit;
+
+	if (passed.aggregates == NULL)
+		return false;
+	bit = aggregate_bit(source);
+	return (VARDATA(passed.aggregates)[bit / 8] & 1 << bit % 8) != 0;
 }
 
 /* An event that the scan has passed can be published later, and then its successors too. Those would come without it. */
 static bool
 follows_passed(const LogSource *source)
 {
-	return source->passed != NULL && (source->has_restarted || has_passed(source, aggregate_bit(source))) &&
-		   outbox_ledger_settled_at(source->ledger, source->behind) > source->began_at;
+	return has_passed_aggregate(source) && outbox_ledger_settled_at(source->ledger, source->behind) > source->began_at;
+}
+
+/* A sidecar's created_at is the time of its read. The source's is in occurred_at, unless the event has its own. */
+static TimestampTz
+enqueued_at(const LogSource *source, const OutboxRow *row)
+{
+	bool is_sidecar = pg_atomic_read_u32(&source->database->is_sidecar) != 0;
+
+	return (is_sidecar ? Min(row->created_at, row->occurred_at) : row->created_at) - outbox_unix_us(0);
 }
 
 /* Notes an unpublished event. If nothing holds it back, a relay may have sent it, and have failed before recording that. */
@@ -160,20 +170,26 @@ pass(LogSource *source, const OutboxRow *row)
 {
 	uint64 bit = aggregate_bit(source);
 	int state = has_delivery(source, source->behind) ? source->delivery_state : DELIVERY_RETRY;
-	bool may_be_in_stream = !has_passed(source, bit) && state == DELIVERY_RETRY && row->not_before <= outbox_unix_us(source->began_at);
+	TimestampTz due_at = Max(source->began_at, row->not_before - outbox_unix_us(0));
 
 	if (state == DELIVERY_DISCARDED || source->only_counts)
 		return;
-	source->passed[bit / 8] |= 1 << bit % 8;
-	job_passed.at = source->began_at;
-	if (may_be_in_stream && job_passed.unsure_from == 0)
-		job_passed.unsure_from = row->created_at - outbox_unix_us(0);
+	if (passed.unsure_from == 0 && state == DELIVERY_RETRY && due_at == source->began_at && !has_passed_aggregate(source))
+		passed.unsure_from = enqueued_at(source, row);
+	if (passed.aggregates == NULL)
+	{
+		passed.aggregates = MemoryContextAllocZero(TopMemoryContext, VARHDRSZ + OUTBOX_PASSED_BYTES);
+		SET_VARSIZE(passed.aggregates, VARHDRSZ + OUTBOX_PASSED_BYTES);
+	}
+	((bits8 *) VARDATA(passed.aggregates))[bit / 8] |= 1 << bit % 8;
+	passed.at = source->began_at;
+	passed.due_at = passed.due_at == 0 ? due_at : Min(passed.due_at, due_at);
 }
 
 OutboxReplayPassed
 outbox_replay_log_passed(void)
 {
-	return job_passed;
+	return passed;
 }
 
 /* The stream may have had an event before the replay was requested, although its relay has not recorded that yet. */
@@ -310,7 +326,7 @@ is_wanted(LogSource *source, bool needs_row, OutboxLogRow *row, Datum *payload)
 
 	source->behind = outbox_log_scan_position(scan);
 	published = is_published(source, source->behind);
-	if (published ? follows_passed(source) : source->passed == NULL)
+	if (published ? follows_passed(source) : !source->keeps_order)
 		return false;
 	if (published && !needs_row)
 		return true;
@@ -334,7 +350,7 @@ next(OutboxReplaySource *base, OutboxRow *row)
 	OutboxLogRow found;
 	Datum		payload;
 
-	if (source->passed != NULL && awaits_relays(source))
+	if (source->keeps_order && awaits_relays(source))
 	{
 		outbox_worker_pause(PAUSE_MS, PG_WAIT_EXTENSION);
 		return OUTBOX_SOURCE_LATER;
@@ -465,9 +481,10 @@ outbox_replay_log_open(const OutboxReplayJob *job, OutboxDatabase *database, con
 	source->database = database;
 	source->batch_id = job->batch_id;
 	source->checked_moves = -1;
-	source->passed = outbox_replay_is_log(job) ? palloc0(PASSED_BITS / 8) : NULL;
-	source->began_at = job_passed.at != 0 ? job_passed.at : job->passed_at;
-	source->has_restarted = source->began_at != 0;
+	source->keeps_order = outbox_replay_is_log(job);
+	if (passed.at == 0)
+		passed = job->passed;
+	source->began_at = passed.at;
 	source->envelope = envelope;
 	outbox_replay_filter_of(job, &source->filter);
 	source->filtered = job->subject != NULL || job->event_type != NULL || job->aggregate_type != NULL ||

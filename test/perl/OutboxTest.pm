@@ -458,7 +458,8 @@ sub minor_version
 sub monitor
 {
 	my ($self, $path) = @_;
-	my $response = HTTP::Tiny->new(timeout => 10)->get("http://$self->{host}:$self->{monitor_port}/$path");
+	my $port = $self->{monitor_port} or croak 'start the server with monitor => 1';
+	my $response = HTTP::Tiny->new(timeout => 10)->get("http://$self->{host}:$port/$path");
 
 	croak "no monitoring data: $response->{status} $response->{content}" unless $response->{success};
 	return decode_json($response->{content});

@@ -120,7 +120,7 @@ BEGIN
                    'pass replay_is_done => true.';
     END IF;
     SELECT * INTO job FROM jsonb_to_record(outbox.recorded_replay(latest.batch_id)) j (
-        has_end boolean, lacks_oldest boolean, passed_at timestamptz, unsure_from timestamptz,
+        has_end boolean, lacks_oldest boolean, passed_due_at timestamptz, unsure_from timestamptz,
         takeover_position bigint);
     flaw := CASE
         WHEN latest.batch_id IS NULL THEN NULL
@@ -137,15 +137,13 @@ BEGIN
                         WHERE s.durable = live.durable
                           AND NOT outbox.replay_covers(s, latest.subject, latest.aggregate_type))
         THEN 'The last replay into it has a filter that may leave out events of the queue.'
-        WHEN EXISTS (
-            SELECT FROM outbox.replays r
-            WHERE r.target_stream = stream COLLATE "C" AND r.source = 'log' AND r.batch_id <> latest.batch_id
-              AND (r.from_time > coalesce(latest.from_time, '-infinity') OR r.from_position > latest.from_position
-                   OR r.event_type IS NOT NULL OR NOT outbox.replay_covers(live, r.subject, NULL)))
-        THEN 'An earlier replay into it has left out older events, which now follow newer ones.'
+        WHEN EXISTS (SELECT FROM outbox.replays r
+                     WHERE r.target_stream = stream COLLATE "C" AND r.source = 'log' AND r.batch_id <> latest.batch_id)
+        THEN 'It has had an earlier replay, so older events may follow newer ones.'
         -- The source does not know when an event was published.
-        WHEN job.passed_at IS NOT NULL AND job.takeover_position IS NOT NULL AND latest.runs > 1
-        THEN 'The last replay into it has passed an unpublished event, and may have sent its successors alone.'
+        WHEN job.passed_due_at < latest.started_at AND job.takeover_position IS NOT NULL
+        THEN 'The last replay into it has passed a failed or waiting event, and was then interrupted, as by a deploy. '
+             'It may have sent that event''s successors alone.'
         WHEN job.unsure_from < held_at
         THEN 'The last replay into it has passed an event from before the hold that was not published yet.'
         WHEN live.subject IN ('', '>') AND num_nonnulls(latest.subject, latest.aggregate_type) = 0
@@ -154,8 +152,8 @@ BEGIN
     IF flaw IS NOT NULL THEN
         RAISE object_not_in_prerequisite_state
             USING MESSAGE = format('cannot rebuild queue "%s" from stream "%s"', live.durable, stream), DETAIL = flaw,
-            HINT = 'After the hold, end pauses, and wait until the backlog is published. Then replay all events of the '
-                   'queue into a new stream, and wait until outbox.replays shows done. '
+            HINT = 'After the hold, end pauses, clear dead letters, and wait until the backlog is published. Then '
+                   'replay all events of the queue into a new stream, and wait until outbox.replays shows done. '
                    'With routes, filter it by the stream''s subjects, such as ''outbox.>''.';
     ELSIF latest.batch_id IS NOT NULL AND partial IS NOT TRUE
         AND (latest.from_time IS NOT NULL OR latest.from_position > 1

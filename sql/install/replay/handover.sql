@@ -16,7 +16,7 @@ COMMENT ON FUNCTION outbox.whole_error IS 'an error with its detail and hint, fo
 -- A query, a path or a URL never reaches the source, and neither does an error that may quote their data.
 CREATE FUNCTION outbox.replay_record(job outbox.replay_job, step text) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT (to_jsonb(job) - '{source_text, target_url, ranges}'::text[]) || jsonb_build_object(
+    SELECT (to_jsonb(job) - '{source_text, target_url, ranges, passed_aggregates}'::text[]) || jsonb_build_object(
         'last_error', outbox.without_source_text(job.last_error),
         'step', CASE WHEN job.source <> 'log' OR job.target_url IS NOT NULL THEN 'refuse' ELSE step END)
 $$;

@@ -43,7 +43,9 @@ CREATE TABLE outbox.replay_job (
     has_end          boolean,                       -- to_position or to_time was given
     lacks_oldest     boolean,                       -- retention had removed events of its range
     passed_at        timestamptz,                   -- the start of the first run that has passed an unpublished event
-    unsure_from      timestamptz                    -- created_at of the first such event that a stream may have had
+    passed_due_at    timestamptz,                   -- no such event can be published earlier
+    unsure_from      timestamptz,                   -- when the first one was enqueued that a stream may have had
+    passed_aggregates bytea                         -- a bitmap of their aggregates
 );
 COMMENT ON TABLE outbox.replay_job IS 'replays that were asked for; read it through outbox.replays and outbox.replay_progress';
 

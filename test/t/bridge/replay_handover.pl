@@ -199,9 +199,15 @@ replace_by($first, 'fast');
 outcome_of($passing);
 like(job($passing, 'note'), qr/successors without them/, 'a successor cannot know what it must leave out, and says so');
 my $rebuild = q{SELECT outbox.rebuild_queue('OUTBOX', 'totals', 'PASSING', 'passing', partial => true)};
-like(($source->psql('shop', $rebuild))[2], qr/passed an unpublished event/, 'no queue is rebuilt from that replay');
+like(($source->psql('shop', $rebuild))[2], qr/successors alone/, 'no queue is rebuilt from that replay');
+
+# The successor has read the paused event again, after the hold. The first sidecar may have published it.
+my $again = ask("replay(from_time => '$before', target_stream => 'AGAIN', target_prefix => 'again')");
+outcome_of($again);
+like(($source->psql('shop', $rebuild =~ s/PASSING/AGAIN/r =~ s/passing/again/r))[2], qr/not published yet/,
+	'nor from one that has passed it on the successor');
 outcome(q{resume('receipt')});
-source_sql($source, 'app', q{SELECT outbox.unsubscribe('OUTBOX', 'totals')});
+wait_finished($source);
 
 # ------------------------------------------------------- replays that cannot go on
 
@@ -237,5 +243,19 @@ replace_by($fourth);
 like(outcome_of($trimmed), qr/^stopped\|\|the source has removed events before they were sent/,
 	'a replay stops if the source has lost its events meanwhile');
 like(finding('replay_stopped', $trimmed), qr/^Start a new replay/, 'and health says so');
+
+# ------------------------------------------------------- an event that is not due
+
+$before = on_call('SELECT now()');
+source_sql($source, 'app', q{
+	SELECT outbox.enqueue('reminder', '1', 'sent', '{}', not_before => now() + interval '1 day');
+	SELECT count(outbox.enqueue('order', i::text, 'behind', '{}')) FROM generate_series(1, 60) i});
+wait_until(60, sub { $nats->dump('OUTBOX', 'outbox.order.60.behind') });
+my $due = ask("replay(from_time => '$before', target_stream => 'DUE', target_prefix => 'due', rate => 20)");
+wait_on_call("SELECT done > 1 FROM outbox.replays WHERE batch_id = '$due'");
+replace_by($third, 'fast');
+outcome_of($due);
+is(($source->psql('shop', $rebuild =~ s/PASSING/DUE/r =~ s/passing/due/r))[2] . job($due, 'note'), '',
+	'an event that is not due cannot have been published meanwhile');
 
 done_testing();

@@ -60,9 +60,8 @@ replay('ONE', q{aggregate_id => '7'});
 is_refused(rebuild_from('ONE', 'partial => true'), 55000, 'may leave out', 'a replay of one aggregate is refused');
 replay('NARROW', q{subject => 'outbox.order.7.>'});
 is_refused(rebuild_from('NARROW'), 55000, 'may leave out', 'and so is one of fewer subjects than the queue has');
-replay('TWICE', sprintf(q{from_time => '%s'}, sql('SELECT max(created_at) FROM outbox.events WHERE position < 30')));
-replay('TWICE');
-is_refused(rebuild_from('TWICE'), 55000, 'follow newer ones', 'and a whole replay behind a later part');
+replay('TWICE') foreach 1, 2;
+is_refused(rebuild_from('TWICE'), 55000, 'follow newer ones', 'and a replay behind another one');
 
 replay('SHORT', 'to_position => 30');
 is_refused(rebuild_from('SHORT', 'partial => true'), 55000, 'has an end', 'and one that was given an end');

@@ -54,10 +54,11 @@ ok(wait_replay($node, $db, $id, 'done'), 'the replay ends');
 is(payloads('SECOND'), 'recorded unrecorded last', 'it sends no event whose predecessor it has passed');
 
 # The same happens while the replay is interrupted.
-sql(q{SELECT outbox.pause('receipt')});
+sql(q{SELECT outbox.pause('receipt'), outbox.pause('other')});
 sql(q{SELECT outbox.enqueue_text('receipt', 'r', 'sent', 'passed');
 	SELECT count(outbox.enqueue_text('note', i::text, 'placed', i::text)) FROM generate_series(1, 6000) i;
 	SELECT outbox.enqueue_text('receipt', 'r', 'sent', 'successor');
+	SELECT outbox.enqueue_text('other', 'o', 'sent', 'unrelated');
 	SELECT outbox.enqueue_text('note', 'a', 'placed', 'end')});
 wait_until(60, sub { $nats->info('OUTBOX')->{messages} == 12006 }) or die 'the notes were not sent';
 my $from = sql(q{SELECT min(position) FROM outbox.events WHERE aggregate_type = 'receipt'});
@@ -65,10 +66,10 @@ $id = start_replay($node, $db, "from_position => $from, target_stream => 'THIRD'
 wait_for_query($node, $db, "SELECT done > 2 FROM outbox.replays WHERE batch_id = '$id'") or die 'it does not start';
 sql("SELECT outbox.replay_cancel('$id')");
 $node->restart;
-publish(q{SELECT outbox.resume('receipt')});
+publish(q{SELECT outbox.resume('receipt'), outbox.resume('other')});
 sql("SELECT outbox.replay_resume('$id')");
 ok(wait_replay($node, $db, $id, 'done'), 'a restarted replay ends');
-is(payloads('THIRD'), 'end', 'and sends no event whose predecessor an earlier run has passed');
+is(payloads('THIRD'), 'unrelated end', 'and leaves out only events whose predecessors an earlier run has passed');
 
 check_no_crash($node);
 done_testing();
