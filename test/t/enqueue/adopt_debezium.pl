@@ -24,7 +24,7 @@ my $PAGE = 'docs/reference/frameworks.md';
 my ($recipe) = page_text($PAGE) =~ /^## Debezium\n(.*?)^## /ms or die 'the page has no recipe';
 my $node = new_cluster('main', create_extension => 0,
 	extra => "wal_level = logical\nlisten_addresses = '127.0.0.1'\nlog_statement = none\nmax_worker_processes = 16");
-my ($nats, $db, $folder, $debezium, $sidecar);
+my ($nats, $db, $folder, $debezium, $sidecar, $handover);
 
 sub in_source { return $node->safe_psql($db, $_[0]) }
 
@@ -196,6 +196,9 @@ sub start_application
 	configure_debezium($published);
 	start_debezium();
 
+	# A rehearsal, or another service's move, has left this.
+	in_source(q{INSERT INTO outboxevent VALUES (gen_random_uuid(), 'handover', '1', 'handover', '{}');
+		DELETE FROM outboxevent});
 	my @writers = start_writers();
 	wait_until(60, sub { in_stream() > 0 }, \&show_debezium_log);
 	return @writers;
@@ -235,6 +238,29 @@ sub pause_kit
 	return;
 }
 
+sub finish_adoption
+{
+	my ($session) = @_;
+
+	finish_session($session);
+	($handover) = map { $_->{M} =~ /has the id (\S+)/ } $session->reports or die 'step 2 names no id';
+	return;
+}
+
+# This setting of psql lets a transaction go on after an error.
+sub time_out_in_psql
+{
+	my $open = start_session('BEGIN; SELECT change(take_order())');
+
+	finish_session($open);
+	$node->psql($db, "\\set ON_ERROR_ROLLBACK on\n" . documented("adopt('outboxevent'") =~ s/'5s'/'100ms'/r,
+		on_error_stop => 0, stderr => \my $error);
+	continue_session($open, 'COMMIT');
+	like($error . in_source('SELECT pubinsert FROM pg_publication'), qr/lock timeout.*t\z/s,
+		'a step 2 that times out changes nothing');
+	return;
+}
+
 # Two transactions have written their events, so the adoption waits for them. Three others have begun under the old
 # publication, and write their events under the new one.
 sub adopt_among_long_transactions
@@ -252,7 +278,7 @@ sub adopt_among_long_transactions
 	wait_for_query($node, $db,
 		q{SELECT EXISTS (SELECT FROM pg_locks WHERE relation = 'outboxevent'::regclass AND NOT granted)});
 	continue_session($early{$_}, $_) foreach keys %early;
-	finish_session($adoption);
+	finish_adoption($adoption);
 
 	continue_session($_->{session}, "SELECT change($_->{order}); $_->{end}") foreach @late;
 	let_it_write();
@@ -279,7 +305,8 @@ sub wait_for_handover
 {
 	my ($subject) = $recipe =~ /^3\. .*?`(.*?)`/m or die 'step 3 names no subject';
 
-	wait_until(60, sub { $nats->dump($STREAM, $subject) }, \&show_debezium_log);
+	wait_until(60, sub { grep { index($_->{payload}, $handover) >= 0 } $nats->dump($STREAM, $subject) },
+		\&show_debezium_log);
 	unlike(debezium_log(), qr/\bERROR\b/, 'Debezium runs without errors');
 	return;
 }
@@ -378,7 +405,7 @@ subtest 'with stopped writers' => sub {
 	$debezium->signal('STOP');
 	let_it_write();
 	stop_writers(@writers);
-	in_source(documented("adopt('outboxevent'") =~ s/ALTER PUBLICATION.*//r);
+	finish_adoption(start_session(documented("adopt('outboxevent'") =~ s/ALTER PUBLICATION.*//r, 'postgres'));
 	$debezium->signal('CONT');
 	wait_for_handover();
 	stop_debezium();
@@ -393,6 +420,7 @@ subtest 'with the extension and the default publication of all tables, while Deb
 
 	install_extension();
 	pause_extension();
+	time_out_in_psql();
 	$debezium->signal('STOP');
 	adopt_among_long_transactions('postgres');
 	$debezium->signal('CONT');
