@@ -3,7 +3,10 @@
 # has the machine to itself. bench/README.md lists the variables that choose products, rows and sizes.
 #
 #   debezium     with bench/debezium/tuned.properties
-#   defaults     Debezium without them, in the first round only
+#   messages     the same, but the writers call pg_logical_emit_message() and fill no table
+#   eager        the same as debezium, but it polls every millisecond
+#   small        the same as debezium, but with a heap of 256 MB
+#   defaults     Debezium without tuning. It runs in the first round only, as do eager and small
 #   extension    the extension
 #   kit          the kit, and outbox-sidecar with its default settings
 #   libnats      no database: a drain with acknowledgements, and one without as "unacked", the limit of nats-server
@@ -14,7 +17,7 @@
 # shellcheck source=bench/sections/bridge.sh
 . "$WORK/src/bench/sections/bridge.sh"
 
-read -ra PRODUCTS <<<"${BENCH_PRODUCTS:-debezium extension kit libnats nothing defaults}"
+read -ra PRODUCTS <<<"${BENCH_PRODUCTS:-debezium extension kit libnats nothing messages eager small defaults}"
 ROWS=${BENCH_ROWS:-writers latency drain equal}
 # The kit's latency is also measured with these values of outbox.bridge_read_interval, as the products kit_VALUE.
 read -ra READ_INTERVALS <<<"${BENCH_READ_INTERVALS-4 20}"
@@ -29,7 +32,7 @@ OF_PRODUCT="usename IN ('debezium', 'sidecar') OR backend_type LIKE 'outbox%'"
 
 has_row() { [[ " $ROWS " == *" $1 "* ]]; }
 
-is_debezium() { [[ $1 == debezium || $1 == defaults ]]; }
+is_debezium() { [[ $1 =~ debezium|messages|eager|small|defaults ]]; }
 
 # ---------------------------------------------------------------- products
 
@@ -37,14 +40,17 @@ debezium_properties() {
 	cat "$DEBEZIUM/defaults.properties"
 	printf '%s\n' database.hostname=127.0.0.1 "database.port=$PGPORT" database.user=debezium "database.dbname=$1" \
 		"offset.storage.file.filename=$WORK/offsets" "sink.nats.url=$NATS_URL"
-	[ "$1" = debezium ] || return 0
+	[ "$1" != defaults ] || return 0
 	cat "$DEBEZIUM/tuned.properties"
+	[ "$1" != messages ] || cat "$DEBEZIUM/messages.properties"
+	[ "$1" != eager ] || echo poll.interval.ms=1
 	tr ' ' '\n' <<<"${BENCH_PROPERTIES:-}"
 }
 
 start_debezium() {
+	[ "$1" != small ] || local -x JAVA_OPTS='-Xmx256m -XX:+UseParallelGC'
 	sql -c 'CREATE ROLE debezium LOGIN SUPERUSER' -c "CREATE DATABASE $1"
-	set_up_side "$1" debezium.sql
+	if [ "$1" = messages ]; then set_up_side "$1" debezium_messages.sql; else set_up_side "$1" debezium.sql; fi
 	rm -f "$WORK/offsets"
 	debezium_properties "$1" >"$WORK/debezium.properties"
 	"$DEBEZIUM/run" "$WORK/debezium.properties" </dev/null >"$WORK/$1.log" 2>&1 &
@@ -62,10 +68,12 @@ enqueue_by_plpgsql() {
 start_product() {
 	fresh_stream
 	case $1 in
-		debezium | defaults) fresh_postgres "shared_preload_libraries = ''" 'wal_level = logical' ;;
 		extension) fresh_postgres 'outbox.stream_create = off' ;;
 		kit) fresh_postgres "shared_preload_libraries = ''" ;;
-		*) die "there is no product $1" ;;
+		*)
+			is_debezium "$1" || die "there is no product $1"
+			fresh_postgres "shared_preload_libraries = ''" 'wal_level = logical'
+			;;
 	esac
 	set_up_bridge
 	trap 'let_reader_go; retire "${!pids[@]}"' EXIT
@@ -284,7 +292,7 @@ take_product_turn() {
 		measure_libnats
 	elif [ "$1" = nothing ]; then
 		! has_row writers || measure_writers_alone
-	elif [[ $1 != defaults || $round = 1 ]]; then
+	elif [[ ! $1 =~ eager|small|defaults || $round = 1 ]]; then
 		measure_product "$1"
 	fi
 }
@@ -296,7 +304,7 @@ is_recorded() { [ -n "${figures[$1]:-}" ]; }
 # Records NAME_FIGURE_ratio for each figure that tuned Debezium has too.
 record_debezium_ratios() {
 	local name figure
-	for name in defaults nothing {extension,kit,libnats,unacked}{,_bare} "${READ_INTERVALS[@]/#/kit_}"; do
+	for name in messages eager small defaults nothing {extension,kit,libnats,unacked}{,_bare} "${READ_INTERVALS[@]/#/kit_}"; do
 		for figure in rate bytes cpu_us nats_us mb p50_ms p99_ms percent whole_percent commits; do
 			if is_recorded "${name}_$figure" && is_recorded "debezium_$figure"; then
 				record_ratios "${name}_${figure}_ratio" "${name}_$figure" "debezium_$figure"
@@ -315,7 +323,7 @@ check_equal_sizes() {
 
 run_debezium() {
 	((BACKLOG > 0 && BACKLOG % 1000 == 0)) || die 'BENCH_EVENTS must be a multiple of 1000'
-	[[ ! ${PRODUCTS[*]} =~ debezium|defaults ]] || quietly "$DEBEZIUM/run" --build
+	! is_debezium "${PRODUCTS[*]}" || quietly "$DEBEZIUM/run" --build
 	set_up_clients
 	each_round in_turns "${PRODUCTS[@]/#/take_product_turn }"
 	record_debezium_ratios >/dev/null
@@ -327,6 +335,9 @@ run_debezium() {
 label_of() {
 	case $1 in
 		debezium) echo 'Debezium, tuned' ;;
+		messages) echo 'the same, with messages in the WAL and no table' ;;
+		eager) echo 'tuned, polling every 1 ms and not 5 (one round)' ;;
+		small) echo 'tuned, with a heap of 256 MB and not 2 GB (one round)' ;;
 		defaults) echo 'Debezium, defaults (one round)' ;;
 		libnats*) echo 'no relay: libnats alone' ;;
 		nothing) echo 'no outbox: only the UPDATE' ;;
@@ -387,7 +398,7 @@ report_debezium() {
 
 		Debezium $(sed -n 's,.*<debezium.version>\(.*\)\.Final<.*,\1,p' "$DEBEZIUM/pom.xml") runs its own connector, engine and outbox router, with [our sink](README.md#debezium) for JetStream.
 		It is [tuned](debezium/tuned.properties), and warmed with $WARM_UP_EVENTS events. Each product delivered every event once, and each aggregate in order.
-		An event has 256 bytes. A bold number is the ratio to tuned Debezium.
+		An event has 256 bytes. No product deletes old events meanwhile. A bold number is the ratio to tuned Debezium.
 	TEXT
 	if has_row drain; then
 		cat <<-TEXT
@@ -397,7 +408,7 @@ report_debezium() {
 			private memory, in the database and outside, plus a sidecar's shared memory.
 
 		TEXT
-		drain_table 'debezium defaults extension kit libnats unacked'
+		drain_table 'debezium messages small defaults extension kit libnats unacked'
 	fi
 	if has_row equal; then
 		printf '\n%s\n\n' "**A backlog with messages of equal size.** Both editions have \`outbox.envelope = 'bare'\`."
@@ -410,15 +421,20 @@ report_debezium() {
 			In the database, Debezium has its walsender, the extension has its workers, and the kit has the sidecar's session.
 
 		TEXT
-		products_table "debezium defaults extension kit ${READ_INTERVALS[*]/#/kit_}" 'p50_ms:2:median latency, ms' \
+		products_table "debezium messages eager defaults extension kit ${READ_INTERVALS[*]/#/kit_}" 'p50_ms:2:median latency, ms' \
 			'p99_ms:1:p99, ms' "percent:2:the product's CPU in the database" \
 			'whole_percent:1:the whole database, with the writers' 'outside_percent:1:the JVM or the sidecar'
 		! is_recorded libnats_percent ||
 			printf '\n%s\n' "To publish at this rate with libnats alone takes $(cell_of libnats_percent 2). The extension does that in the database."
 	fi
 	if has_row writers; then
-		printf '\n%s\n\n' "**$WRITERS writers at full speed, for $RUN_SECONDS s.** A transaction has an UPDATE and one event."
-		products_table 'debezium defaults extension kit nothing' commits:0:commits/s 'behind:0:events not yet published at the end'
+		cat <<-TEXT
+
+			**$WRITERS writers at full speed, for $RUN_SECONDS s.** A transaction has an UPDATE and one event.
+			The writers share the cores with NATS, and with the JVM or the sidecar, which usually have their own.
+
+		TEXT
+		products_table 'debezium messages defaults extension kit nothing' commits:0:commits/s 'behind:0:events not yet published at the end'
 	fi
 	edition_targets extension 1.6 2 0.2 0.05 1 1.3 0.05
 	edition_targets kit 1 1.3 0.7 1 1 1 0.25
