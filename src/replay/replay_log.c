@@ -155,13 +155,19 @@ follows_passed(const LogSource *source)
 	return has_passed_aggregate(source) && outbox_ledger_settled_at(source->ledger, source->behind) > source->began_at;
 }
 
-/* A sidecar's created_at is the time of its read. The source's is in occurred_at, unless the event has its own. */
+/* Returns the time from which a relay could send the row. Nobody knows when an earlier sidecar has read a repeated one. */
 static TimestampTz
-enqueued_at(const LogSource *source, const OutboxRow *row)
+sendable_from(const OutboxRow *row)
 {
-	bool is_sidecar = pg_atomic_read_u32(&source->database->is_sidecar) != 0;
+	Oid type = INT8OID;
+	Datum position = Int64GetDatum(row->position);
+	bool is_repeated;
 
-	return (is_sidecar ? Min(row->created_at, row->occurred_at) : row->created_at) - outbox_unix_us(0);
+	outbox_spi_connect();
+	outbox_spi_read("SELECT FROM outbox.repeated_positions() r WHERE $1 <@ r.positions", 1, &type, &position);
+	is_repeated = SPI_processed > 0;
+	SPI_finish();
+	return is_repeated ? DT_NOBEGIN : row->created_at - outbox_unix_us(0);
 }
 
 /* Notes an unpublished event. If nothing holds it back, a relay may have sent it, and have failed before recording that. */
@@ -175,7 +181,7 @@ pass(LogSource *source, const OutboxRow *row)
 	if (state == DELIVERY_DISCARDED || source->only_counts)
 		return;
 	if (passed.unsure_from == 0 && state == DELIVERY_RETRY && due_at == source->began_at && !has_passed_aggregate(source))
-		passed.unsure_from = enqueued_at(source, row);
+		passed.unsure_from = sendable_from(row);
 	if (passed.aggregates == NULL)
 	{
 		passed.aggregates = MemoryContextAllocZero(TopMemoryContext, VARHDRSZ + OUTBOX_PASSED_BYTES);

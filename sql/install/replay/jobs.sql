@@ -44,7 +44,7 @@ CREATE TABLE outbox.replay_job (
     lacks_oldest     boolean,                       -- retention had removed events of its range
     passed_at        timestamptz,                   -- the start of the first run that has passed an unpublished event
     passed_due_at    timestamptz,                   -- no such event can be published earlier
-    unsure_from      timestamptz,                   -- when the first one was enqueued that a stream may have had
+    unsure_from      timestamptz,                   -- a stream may have had one of them since then
     passed_aggregates bytea                         -- a bitmap of their aggregates
 );
 COMMENT ON TABLE outbox.replay_job IS 'replays that were asked for; read it through outbox.replays and outbox.replay_progress';

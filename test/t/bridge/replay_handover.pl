@@ -188,7 +188,7 @@ is(join(' ', map { attribute($_, 'type') } $nats->dump('DOUBT')), 'in_doubt',
 
 outcome(q{pause('receipt')});
 source_sql($source, 'app', q{
-	SELECT outbox.enqueue('receipt', '1', 'passed', '{}');
+	SELECT outbox.enqueue('receipt', '1', 'passed', '{}', occurred_at => now() + interval '1 h');
 	SELECT count(outbox.enqueue('order', i::text, 'between', '{}')) FROM generate_series(1, 60) i});
 wait_until(60, sub { $nats->dump('OUTBOX', 'outbox.order.60.between') });
 source_sql($source, 'owner', q{SELECT outbox.grant_consumer('app')});
