@@ -15,7 +15,6 @@ like(page_text('docs/install.md'), qr/^#.*replaces.*\n.*shared_preload_libraries
 	'the install warns before it replaces the libraries');
 like($readme, qr/`--schema-only`[^.]* at once/, 'a restore without data needs no arm()');
 like($readme, qr/dead letter.*\s+.*later events.*wait/, 'later events wait for a dead letter');
-like($readme, qr/relay.* in Node/, 'the other relay is in Node');
 
 # The tests of the Python library run the guide's code.
 my ($handler) = grep { $_->{language} eq 'python' } blocks('README.md');
@@ -52,34 +51,26 @@ my $after_notes = page_text('docs/upgrading.md') =~ s/.*?^#+ From \d//msr;
 
 unlike($after_notes, qr/^## /m, 'upgrading.md has the notes on releases after all other sections');
 
-# Returns each relay's medians in a section. One that falls behind has no latency.
-sub medians_of
+my ($results) = page_text('bench/RESULTS.md') =~ /^## debezium: (.*?)^## /ms;
+
+# Returns a product's ratio to Debezium, from the first table that has this column.
+sub ratio_of
 {
-	my ($section) = @_;
-	my ($text) = page_text('bench/RESULTS.md') =~ /^## $section: (.*?)^## /ms;
-	my %medians;
+	my ($product, $column) = @_;
+	my ($before, $rows) = $results =~ /^(\|.*\|) \Q$column\E \|.*\n((?:\|.*\n)+)/m or die "no table has $column";
+	my ($row) = $rows =~ /^(\| \Q$product\E \|.*)/m or die "no row for $product";
 
-	foreach my $line (split /\n/, $text)
-	{
-		my ($relay) = $line =~ /^\| ([a-z][a-z, -]*) \|/ or next;
-
-		$medians{$relay} = [ $line =~ /\| ([\d.]+) \(/g ];
-	}
-	return %medians;
+	return (split(/\|/, $row))[ $before =~ tr/|// ] =~ /\*\*(.*)\*\*/;
 }
 
-my %bridge = medians_of('bridge');
-my @compared = ('the extension, without a bridge', 'the kit and the bridge', 'a plain table and a polling relay');
-
 foreach my $row (
-	[ 'events per second from a backlog', 1, 1000 ],
-	[ 'median latency', 2, 0.01 ],
-	[ "CPU time of the writer's transaction", 0, 1 ])
+	[ 'events per second from a backlog', 'events/s' ],
+	[ 'median latency', 'median latency, ms' ],
+	[ 'CPU time in the database', "the product's CPU in the database" ])
 {
-	my ($label, $column, $rounded_to) = @$row;
+	my ($label, $column) = @$row;
 	my ($cells) = $readme =~ /^\| $label[^|]*(.*)/m or die "the README has no row for $label";
-	my @stated = map { tr/,//dr } $cells =~ /([\d.,]+)/g;
 
-	cmp_ok(abs(shift(@stated) - $bridge{$_}[$column]), '<=', $rounded_to / 2, "$label: $_") foreach @compared;
+	is_deeply([ $cells =~ /([\d.]+)/g ], [ map { ratio_of($_, $column) } 'the extension', 'the kit' ], $label);
 }
 done_testing();
