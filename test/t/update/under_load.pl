@@ -64,8 +64,8 @@ like(($node->psql($db, $enqueue))[2], qr/HINT: .*install that version of the lib
 is(own_status($node, $db)->{since}, $since, 'no relay comes and goes');
 is(scalar(log_lines($node, $mark, qr/LOG: .*publishes nothing from database .*library is of version/)), 1, 'it complains once');
 # A worker exits if the update holds its lock for a second. The applications have no lock_timeout.
-is(scalar(grep { !/terminating background worker|due to lock timeout/ } log_lines($node, $mark, qr/ERROR|FATAL/)), 2,
-	'nobody else meets an error');
+my @errors = grep { !/terminating background worker|due to lock timeout/ } log_lines($node, $mark, qr/ERROR|FATAL/);
+is(scalar(@errors), 2, 'nobody else meets an error') or diag(join("\n", @errors));
 my ($refused) = sqlstates($node, $db, 'SELECT outbox.claim()');
 like("@$refused", qr/^55000 library and SQL objects of outbox have different versions/, 'claim() is refused');
 
