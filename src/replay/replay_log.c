@@ -52,13 +52,13 @@ typedef struct LogSource
 	OutboxReplayFilter filter;
 	bool		filtered;		/* by more than positions */
 	bool		one_aggregate;
+	bool keeps_order; /* false in a verify, which sends what it has found */
 	int claim_index; /* the entries of OutboxRelays.claimed before this one have been waited for */
 	uint64		agg_hash;		/* of the one aggregate */
 	int64		behind;			/* done with up to this position */
 	int64		limit;			/* no row with a higher position is looked at yet */
 	uint64 claim; /* what the entry at claim_index held at the first look; 0: not looked at */
 	TimestampTz began_at; /* when the first row was read, by the first run that has passed an event */
-	bool keeps_order; /* false in a verify, which sends what it has found */
 	MemoryContext memory;		/* of the source */
 	MemoryContext row_memory;
 
