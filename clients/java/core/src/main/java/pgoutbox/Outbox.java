@@ -93,7 +93,7 @@ public final class Outbox {
      * handler's rollback, so a retry repeats it.
      */
     public static <T extends @Nullable Object, E extends Exception> T outside(Work<T, E> work) throws E {
-        return Scope.call(null, work);
+        return Scope.<T, E>call(null, work::call);
     }
 
     /**

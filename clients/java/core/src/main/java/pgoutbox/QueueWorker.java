@@ -32,7 +32,7 @@ import pgoutbox.spi.Transactions;
  */
 public final class QueueWorker implements AutoCloseable {
     static {
-        TestAccess.provide(worker -> worker.config.dispatcher());
+        TestAccess.provide(worker -> ((QueueWorker) worker).config.dispatcher());
     }
 
     private final Config config;

@@ -2,21 +2,11 @@ package pgoutbox.spi;
 
 import java.sql.Connection;
 import java.util.List;
-import java.util.Optional;
 import pgoutbox.Message;
 import pgoutbox.RefusedException;
-import pgoutbox.internal.driver.Scope;
 
 /** One transaction for one message or batch, as {@link Transactions} sees it. The library implements it. */
 public interface Attempt {
-    /**
-     * Returns the attempt that runs on this thread. It is empty in {@link pgoutbox.Outbox#outside}, and after the
-     * commit. Other threads don't inherit it, because a thread that a handler starts may serve a shared executor.
-     */
-    static Optional<Attempt> current() {
-        return Optional.ofNullable(Scope.current());
-    }
-
     /** Returns the queue's name. */
     String queue();
 

@@ -1,7 +1,6 @@
 package pgoutbox.internal.driver;
 
 import org.jspecify.annotations.Nullable;
-import pgoutbox.Outbox;
 import pgoutbox.spi.Attempt;
 
 /** Tells a handler's code from other code, by its thread. */
@@ -10,13 +9,18 @@ public final class Scope {
 
     private Scope() {}
 
+    @FunctionalInterface
+    public interface Work<T extends @Nullable Object, E extends Exception> {
+        T call() throws E;
+    }
+
     public static @Nullable Attempt current() {
         return CURRENT.get();
     }
 
     /** Runs work as that of an attempt, or with null as that of none. */
-    public static <T extends @Nullable Object, E extends Exception> T call(
-            @Nullable Attempt attempt, Outbox.Work<T, E> work) throws E {
+    public static <T extends @Nullable Object, E extends Exception> T call(@Nullable Attempt attempt, Work<T, E> work)
+            throws E {
         Attempt outer = CURRENT.get();
         CURRENT.set(attempt);
         try {

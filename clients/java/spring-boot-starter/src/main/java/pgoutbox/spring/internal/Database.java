@@ -19,6 +19,7 @@ import org.springframework.transaction.UnexpectedRollbackException;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import pgoutbox.RefusedException;
 import pgoutbox.spi.Attempt;
+import pgoutbox.spi.Transactions;
 
 /** A transaction manager with its data source. It listens to the manager, and marks each of its transactions. */
 public final class Database implements TransactionExecutionListener {
@@ -118,7 +119,7 @@ public final class Database implements TransactionExecutionListener {
     }
 
     private static RefusedException refuse(String message) {
-        Optional<Attempt> attempt = Attempt.current();
+        Optional<Attempt> attempt = Transactions.currentAttempt();
         return attempt.isPresent() ? attempt.get().refuse(message) : new RefusedException(message);
     }
 
