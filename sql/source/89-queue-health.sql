@@ -7,6 +7,7 @@ $$;
 COMMENT ON FUNCTION outbox.lag_limit IS 'outbox.lag_warning as the sidecar has last reported it, or 5 minutes';
 
 -- @from monitor/health.sql remedy_text
+-- @from consume/missed.sql late_start_findings
 -- @from consume/partitions.sql partition_findings
 -- @from queue/health.sql capped queue_failure_findings taken_messages queue_handler_findings queue_room_findings
 -- @from queue/health.sql queue_findings
@@ -76,18 +77,7 @@ BEGIN
                       'SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
         FROM outbox.subscription_loss l JOIN outbox.subscription s ON s.id = l.subscription
         WHERE (l.first_sequence, l.missed, l.doubts) <> (0, 0, 1);
-    RETURN QUERY
-        SELECT 'messages_in_doubt',
-               format('queue %s/%s began after sequence %s, because another database, or this one before a restore, '
-                      'has taken the earlier messages from its NATS consumer; noticed at %s',
-                      s.stream, s.durable, l.last_sequence, l.first_at),
-               format('If this database needs those events, have their publisher replay them into this stream (see '
-                      '"A consumer needs old events again" in docs/replay.md). They then arrive after newer ones, '
-                      'and overwrite them unless the handler checks versions. '
-                      'A rewind keeps their order, but repeats all that the queue has handled. End this alarm with '
-                      'SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
-        FROM outbox.subscription_loss l JOIN outbox.subscription s ON s.id = l.subscription
-        WHERE (l.first_sequence, l.missed, l.doubts) = (0, 0, 1);
+    RETURN QUERY SELECT * FROM outbox.late_start_findings();
 END $$;
 COMMENT ON FUNCTION outbox.source_backlog_findings IS
 'queues that are late or have missed messages, for outbox.health()';

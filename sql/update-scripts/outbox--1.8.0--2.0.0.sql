@@ -3493,6 +3493,44 @@ SELECT 'operator', 'EXECUTE', unnest('{retry_parked, discard_parked}'::name[]), 
 
 -- ---- sql/install/consume/missed.sql
 
+CREATE FUNCTION outbox.late_start_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'messages_in_doubt',
+               format('queue %s/%s began after sequence %s, because another database, or this one before a restore, '
+                      'has taken the earlier messages from its NATS consumer; noticed at %s',
+                      s.stream, s.durable, l.last_sequence, l.first_at),
+               format('If this database needs those events, have their publisher replay them into this stream (see '
+                      '"A consumer needs old events again" in docs/replay.md). They then arrive after newer ones, '
+                      'and overwrite them unless the handler checks versions. '
+                      'A rewind keeps their order, but repeats all that the queue has handled. End this alarm with '
+                      'SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
+        FROM outbox.subscription_loss l JOIN outbox.subscription s ON s.id = l.subscription
+        WHERE (l.first_sequence, l.missed, l.doubts) = (0, 0, 1);
+END $$;
+COMMENT ON FUNCTION outbox.late_start_findings IS 'queues whose first messages went elsewhere, for outbox.health()';
+CREATE OR REPLACE FUNCTION outbox.loss_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT CASE WHEN l.missed > 0 THEN 'messages_missed' ELSE 'messages_in_doubt' END,
+               format('subscription %s/%s %s between sequences %s and %s; first noticed at %s, last at %s', s.stream, s.durable,
+                      CASE WHEN l.missed = 0 THEN 'may have missed messages' WHEN l.doubts = 0 THEN format('has missed %s messages', l.missed)
+                          ELSE format('has missed at least %s messages', l.missed) END, l.first_sequence, l.last_sequence, l.first_at, l.last_at),
+               CASE WHEN EXISTS (SELECT FROM outbox.stream_losses x WHERE x.stream = s.stream COLLATE "C")
+                    THEN 'Resolve stream_lost_events first: repair the stream as in docs/recovery.md. ' ELSE '' END ||
+               format('Unless a repair has sent all events again, backfill() a capture, or replay them into this '
+                      'stream (see "A consumer needs old events again" in docs/replay.md). '
+                      'Replayed events arrive after newer ones, and overwrite '
+                      'them unless the handler already uses inbox_accept_version(). Replay nothing from before a '
+                      'partial rewind: rebuild as in "From a replay" in docs/read-models.md instead. When the '
+                      'events are handled, end this alarm with '
+                      'SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
+        FROM outbox.subscription_loss l JOIN outbox.subscription s ON s.id = l.subscription
+        WHERE (l.first_sequence, l.missed, l.doubts) <> (0, 0, 1);
+    RETURN QUERY SELECT * FROM outbox.late_start_findings();
+END $$;
 CALL outbox.declare_reason('messages_missed', 'critical', found_by => 'outbox.loss_findings',
     section => 'Messages missed', meaning => 'a stream removed messages before a subscription handled them',
     remedy => 'Send the messages again, unless a repair has done so, and then clear the record.');
@@ -4147,13 +4185,12 @@ COMMENT ON COLUMN outbox.failing_messages.retry IS 'always false';
 COMMENT ON COLUMN outbox.failing_messages.next_attempt_at IS
 'when outbox.receive() can return the message again; null while an attempt is running';
 CALL outbox.copy_comments('outbox.failing_messages', 'outbox.own_failing_messages');
-CREATE FUNCTION outbox.discard_message_for(caller oid, queue text, event_id uuid) RETURNS boolean
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+CREATE FUNCTION outbox.try_lock_queue(caller oid, queue text, event_id uuid) RETURNS integer
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
     is_operator boolean := has_function_privilege(caller, 'outbox.managed_subscriptions(oid, text, text)', 'EXECUTE');
     q outbox.queue;
-    chosen record;
 BEGIN
     SELECT * INTO q FROM outbox.queue t
     WHERE t.name = queue COLLATE "C" AND (is_operator OR outbox.owns_subscription(caller, t.role));
@@ -4162,16 +4199,50 @@ BEGIN
     END IF;
     IF event_id IS NULL THEN
         RAISE null_value_not_allowed USING MESSAGE = 'event_id must not be null';
-    ELSIF NOT pg_try_advisory_xact_lock_shared(outbox.queue_lock_key(q.id)) THEN
+    END IF;
+    RETURN CASE WHEN pg_try_advisory_xact_lock_shared(outbox.queue_lock_key(q.id)) THEN q.id END;
+END $$;
+COMMENT ON FUNCTION outbox.try_lock_queue IS
+'checks a call that parks or discards a message, and returns the id of its locked queue; null if it would have to wait';
+CREATE OR REPLACE FUNCTION outbox.park_message_for(caller oid, queue text, event_id uuid) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_variable
+DECLARE
+    queue_id integer := outbox.try_lock_queue(caller, queue, event_id);
+    now timestamptz := clock_timestamp();
+    chosen record;
+BEGIN
+    SELECT m.order_key, m.id, m.subscription, lease.has_lapsed INTO chosen
+    FROM outbox.queued_message m, LATERAL (
+        SELECT m.leased AND (m.due_at <= now OR m.last_error = outbox.overdue_error())) lease (has_lapsed)
+    WHERE m.queue = queue_id AND m.event_id = event_id AND NOT m.parked
+      AND (m.failed_at IS NOT NULL OR lease.has_lapsed)
+    FOR UPDATE OF m SKIP LOCKED;
+    IF NOT FOUND THEN
         RETURN false;
     END IF;
+    UPDATE outbox.queued_message m
+    SET parked = true, leased = false, due_at = NULL, failed_at = now,
+        last_error = CASE WHEN chosen.has_lapsed THEN outbox.overdue_error()
+                          ELSE coalesce(m.last_error, outbox.snoozed_error()) END
+    WHERE m.order_key = chosen.order_key AND m.id = chosen.id;
+    PERFORM outbox.count_for_queue(chosen.subscription, CASE WHEN chosen.has_lapsed THEN 'parked' ELSE 'set aside' END);
+    RETURN true;
+END $$;
+CREATE FUNCTION outbox.discard_message_for(caller oid, queue text, event_id uuid) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_variable
+DECLARE
+    queue_id integer := outbox.try_lock_queue(caller, queue, event_id);
+    chosen record;
+BEGIN
     SELECT m.order_key, m.id INTO chosen FROM outbox.queued_message m
-    WHERE m.queue = q.id AND m.event_id = event_id AND NOT m.parked AND m.failed_at IS NOT NULL
+    WHERE m.queue = queue_id AND m.event_id = event_id AND NOT m.parked AND m.failed_at IS NOT NULL
     FOR UPDATE SKIP LOCKED;
     IF NOT FOUND THEN
         RETURN false;
     END IF;
-    RETURN outbox.remove_queued(q.id, chosen.order_key, ARRAY[chosen.id]) > 0;
+    RETURN outbox.remove_queued(queue_id, chosen.order_key, ARRAY[chosen.id]) > 0;
 END $$;
 COMMENT ON FUNCTION outbox.discard_message_for IS
 'what outbox.discard_message() does, for a caller whose rights it checks';

@@ -15,6 +15,24 @@ CREATE FUNCTION outbox.forget_missed(stream text, durable text) RETURNS boolean
 LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
 COMMENT ON FUNCTION outbox.forget_missed IS 'clears the record of the messages that a subscription has missed. Returns false if there was no record';
 
+CREATE FUNCTION outbox.late_start_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+        SELECT 'messages_in_doubt',
+               format('queue %s/%s began after sequence %s, because another database, or this one before a restore, '
+                      'has taken the earlier messages from its NATS consumer; noticed at %s',
+                      s.stream, s.durable, l.last_sequence, l.first_at),
+               format('If this database needs those events, have their publisher replay them into this stream (see '
+                      '"A consumer needs old events again" in docs/replay.md). They then arrive after newer ones, '
+                      'and overwrite them unless the handler checks versions. '
+                      'A rewind keeps their order, but repeats all that the queue has handled. End this alarm with '
+                      'SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
+        FROM outbox.subscription_loss l JOIN outbox.subscription s ON s.id = l.subscription
+        WHERE (l.first_sequence, l.missed, l.doubts) = (0, 0, 1);
+END $$;
+COMMENT ON FUNCTION outbox.late_start_findings IS 'queues whose first messages went elsewhere, for outbox.health()';
+
 CREATE FUNCTION outbox.loss_findings(OUT reason text, OUT detail text, OUT remedy text)
 RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -34,18 +52,7 @@ BEGIN
                       'SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
         FROM outbox.subscription_loss l JOIN outbox.subscription s ON s.id = l.subscription
         WHERE (l.first_sequence, l.missed, l.doubts) <> (0, 0, 1);
-    RETURN QUERY
-        SELECT 'messages_in_doubt',
-               format('queue %s/%s began after sequence %s, because another database, or this one before a restore, '
-                      'has taken the earlier messages from its NATS consumer; noticed at %s',
-                      s.stream, s.durable, l.last_sequence, l.first_at),
-               format('If this database needs those events, have their publisher replay them into this stream (see '
-                      '"A consumer needs old events again" in docs/replay.md). They then arrive after newer ones, '
-                      'and overwrite them unless the handler checks versions. '
-                      'A rewind keeps their order, but repeats all that the queue has handled. End this alarm with '
-                      'SELECT outbox.forget_missed(%L, %L);', s.stream, s.durable)
-        FROM outbox.subscription_loss l JOIN outbox.subscription s ON s.id = l.subscription
-        WHERE (l.first_sequence, l.missed, l.doubts) = (0, 0, 1);
+    RETURN QUERY SELECT * FROM outbox.late_start_findings();
 END $$;
 COMMENT ON FUNCTION outbox.loss_findings() IS 'messages that subscriptions have missed, for outbox.health()';
 CALL outbox.declare_reason('messages_missed', 'critical', found_by => 'outbox.loss_findings',

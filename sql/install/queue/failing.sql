@@ -1,5 +1,5 @@
 -- ------------------------------------------ the failing messages of queues
--- The kit borrows the views, park_message_for() and discard_message_for().
+-- The kit borrows the views and the functions in PL/pgSQL.
 
 -- It begins with the columns of outbox.parked_messages, so that one query can read both.
 CREATE VIEW outbox.failing_messages AS
@@ -37,16 +37,13 @@ COMMENT ON VIEW outbox.own_failing_messages IS
 'like outbox.failing_messages, for consumers. You see a queue if you have the privileges of its role';
 CALL outbox.copy_comments('outbox.failing_messages', 'outbox.own_failing_messages');
 
--- A lapsed lease counts as a failure, so that a message can be parked as soon as its hanging handler is ended.
 -- A wait for the queue's lock would be a wait for the handlers, if a rewind has asked for it first.
-CREATE FUNCTION outbox.park_message_for(caller oid, queue text, event_id uuid) RETURNS boolean
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+CREATE FUNCTION outbox.try_lock_queue(caller oid, queue text, event_id uuid) RETURNS integer
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
     is_operator boolean := has_function_privilege(caller, 'outbox.managed_subscriptions(oid, text, text)', 'EXECUTE');
     q outbox.queue;
-    now timestamptz := clock_timestamp();
-    chosen record;
 BEGIN
     SELECT * INTO q FROM outbox.queue t
     WHERE t.name = queue COLLATE "C" AND (is_operator OR outbox.owns_subscription(caller, t.role));
@@ -55,13 +52,26 @@ BEGIN
     END IF;
     IF event_id IS NULL THEN
         RAISE null_value_not_allowed USING MESSAGE = 'event_id must not be null';
-    ELSIF NOT pg_try_advisory_xact_lock_shared(outbox.queue_lock_key(q.id)) THEN
-        RETURN false;
     END IF;
+    RETURN CASE WHEN pg_try_advisory_xact_lock_shared(outbox.queue_lock_key(q.id)) THEN q.id END;
+END $$;
+COMMENT ON FUNCTION outbox.try_lock_queue IS
+'checks a call that parks or discards a message, and returns the id of its locked queue; null if it would have to wait';
+
+-- A lapsed lease counts as a failure, so that a message can be parked as soon as its hanging handler is ended.
+CREATE FUNCTION outbox.park_message_for(caller oid, queue text, event_id uuid) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_variable
+DECLARE
+    queue_id integer := outbox.try_lock_queue(caller, queue, event_id);
+    now timestamptz := clock_timestamp();
+    chosen record;
+BEGIN
     SELECT m.order_key, m.id, m.subscription, lease.has_lapsed INTO chosen
     FROM outbox.queued_message m, LATERAL (
         SELECT m.leased AND (m.due_at <= now OR m.last_error = outbox.overdue_error())) lease (has_lapsed)
-    WHERE m.queue = q.id AND m.event_id = event_id AND NOT m.parked AND (m.failed_at IS NOT NULL OR lease.has_lapsed)
+    WHERE m.queue = queue_id AND m.event_id = event_id AND NOT m.parked
+      AND (m.failed_at IS NOT NULL OR lease.has_lapsed)
     FOR UPDATE OF m SKIP LOCKED;
     IF NOT FOUND THEN
         RETURN false;
@@ -88,27 +98,16 @@ CREATE FUNCTION outbox.discard_message_for(caller oid, queue text, event_id uuid
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_variable
 DECLARE
-    is_operator boolean := has_function_privilege(caller, 'outbox.managed_subscriptions(oid, text, text)', 'EXECUTE');
-    q outbox.queue;
+    queue_id integer := outbox.try_lock_queue(caller, queue, event_id);
     chosen record;
 BEGIN
-    SELECT * INTO q FROM outbox.queue t
-    WHERE t.name = queue COLLATE "C" AND (is_operator OR outbox.owns_subscription(caller, t.role));
-    IF NOT FOUND THEN
-        q := outbox.own_queue(caller, queue);
-    END IF;
-    IF event_id IS NULL THEN
-        RAISE null_value_not_allowed USING MESSAGE = 'event_id must not be null';
-    ELSIF NOT pg_try_advisory_xact_lock_shared(outbox.queue_lock_key(q.id)) THEN
-        RETURN false;
-    END IF;
     SELECT m.order_key, m.id INTO chosen FROM outbox.queued_message m
-    WHERE m.queue = q.id AND m.event_id = event_id AND NOT m.parked AND m.failed_at IS NOT NULL
+    WHERE m.queue = queue_id AND m.event_id = event_id AND NOT m.parked AND m.failed_at IS NOT NULL
     FOR UPDATE SKIP LOCKED;
     IF NOT FOUND THEN
         RETURN false;
     END IF;
-    RETURN outbox.remove_queued(q.id, chosen.order_key, ARRAY[chosen.id]) > 0;
+    RETURN outbox.remove_queued(queue_id, chosen.order_key, ARRAY[chosen.id]) > 0;
 END $$;
 COMMENT ON FUNCTION outbox.discard_message_for IS
 'what outbox.discard_message() does, for a caller whose rights it checks';
