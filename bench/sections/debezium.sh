@@ -10,14 +10,16 @@
 #   extension    the extension
 #   kit          the kit, and outbox-sidecar with its default settings
 #   libnats      no database: a drain with acknowledgements, and one without as "unacked", the limit of nats-server
+#   insert       the writers fill Debezium's table, which nobody reads; then also beside libnats alone
 #   nothing      the writers alone, with a function that stores no event
 #
+# The kit's turn ends with its floors, named copy_*: one COPY of its rows into the sidecar, alone and beside libnats.
 # A product's database has its name, and its figures are named PRODUCT_FIGURE.
 
 # shellcheck source=bench/sections/bridge.sh
 . "$WORK/src/bench/sections/bridge.sh"
 
-read -ra PRODUCTS <<<"${BENCH_PRODUCTS:-debezium extension kit libnats nothing messages eager small defaults}"
+read -ra PRODUCTS <<<"${BENCH_PRODUCTS:-debezium extension kit libnats insert nothing messages eager small defaults}"
 ROWS=${BENCH_ROWS:-writers latency drain equal}
 # The kit's latency is also measured with these values of outbox.bridge_read_interval, as the products kit_VALUE.
 read -ra READ_INTERVALS <<<"${BENCH_READ_INTERVALS-4 20}"
@@ -194,6 +196,35 @@ drain_by_libnats() {
 	record "$1_rate" "$(value_of events_per_s "$line")"
 }
 
+# The least that a sidecar with a log does: it reads the source's rows, and stores them durably with the log's indexes.
+copy_rows() {
+	local columns='event_id, created_at, priority, payload_kind, id_given, aggregate_type, aggregate_id, event_type, payload'
+	on kit sql -c "COPY (SELECT n, (n >> 16 << 56) + abs(hashtext(aggregate_id)::bigint), $columns FROM outbox.source_event
+		WHERE n > (SELECT max(n) - $BACKLOG FROM outbox.source_event) ORDER BY n) TO STDOUT (FORMAT binary)" |
+		at_sidecar kit sql -c "COPY copied (position, agg_key, $columns) FROM STDIN (FORMAT binary)"
+}
+
+# drain_by_copy NAME [OPTION...]: with options, libnats publishes as many messages meanwhile, and waits for no row.
+# The time counts until both have ended. The CPU time leaves out psql, which only passes the rows on.
+drain_by_copy() {
+	local database outside nats start copier cpu=0
+	fresh_stream
+	at_sidecar kit sql -c 'CREATE TABLE copied (LIKE outbox.log_0 INCLUDING ALL)'
+	database=$(database_cpu_us) outside=$(outside_cpu_us kit) nats=$(cpu_us "$NATS_PID")
+	start=$(date +%s%6N)
+	copy_rows &
+	copier=$!
+	[ $# = 1 ] || time_limit --stream OUTBOX --count "$BACKLOG" --window "$WINDOW" "${@:2}"
+	wait "$copier"
+	record "$1_rate" $((BACKLOG * 1000000 / ($(date +%s%6N) - start)))
+	database=$(($(database_cpu_us) - database)) outside=$(($(outside_cpu_us kit) - outside))
+	record_per_event "$1_cpu_us" $((database + outside + cpu))
+	record_per_event "$1_database_us" "$database"
+	[ $# = 1 ] || record_per_event "$1_nats_us" $(($(cpu_us "$NATS_PID") - nats))
+	[ "$(at_sidecar kit sql -c 'SELECT count(*) FROM copied')" = "$BACKLOG" ] || die "the copy lacks rows"
+	at_sidecar kit sql -c 'DROP TABLE copied'
+}
+
 # at_steady_rate PRODUCT NAME: within a round, all products get their events at the same random moments.
 at_steady_rate() {
 	local start sessions database outside us
@@ -258,8 +289,21 @@ measure_product() {
 		configure "$1" "SET outbox.envelope = 'bare'"
 		drain_backlog "$1" "$1_bare"
 	fi
+	[ "$1" != kit ] || measure_copies
 	retire "${!pids[@]}"
 	stop_postgres
+}
+
+measure_copies() {
+	if has_row drain; then
+		drain_by_copy copy
+		drain_by_copy copy_libnats --headers full
+		drain_by_copy copy_unacked --headers full --unacked
+	fi
+	if has_row equal; then
+		drain_by_copy copy_libnats_bare --headers none
+		drain_by_copy copy_unacked_bare --headers none --unacked
+	fi
 }
 
 measure_libnats() {
@@ -277,21 +321,43 @@ measure_libnats() {
 	fi
 }
 
+# write_alone PRODUCT: leaves the commits a second in $commits.
+write_alone() {
+	send "$1" -c "$WRITERS" -T "$RUN_SECONDS"
+	commits=$(($(wc -l <"$sent") / RUN_SECONDS))
+}
+
+# libnats publishes at the rate of the last run. That of the writers alone is too high, so only the second run counts.
+write_beside_libnats() {
+	local publisher
+	for _ in 1 2; do
+		fresh_stream
+		time_limit --stream OUTBOX --count $((commits * RUN_SECONDS)) --rate "$commits" --headers full &
+		publisher=$!
+		write_alone insert
+		wait "$publisher"
+	done
+	record insert_libnats_commits "$commits"
+}
+
+# measure_writers_alone insert|nothing
 measure_writers_alone() {
+	local commits
 	fresh_postgres "shared_preload_libraries = ''"
-	sql -c 'CREATE DATABASE "nothing"'
-	set_up_side nothing nothing.sql
-	send nothing -c "$WRITERS" -t 1000
-	send nothing -c "$WRITERS" -T "$RUN_SECONDS"
-	record nothing_commits $(($(wc -l <"$sent") / RUN_SECONDS))
+	sql -c "CREATE DATABASE \"$1\""
+	set_up_side "$1" "$1.sql"
+	send "$1" -c "$WRITERS" -t 1000
+	write_alone "$1"
+	record "$1_commits" "$commits"
+	[ "$1" != insert ] || write_beside_libnats
 	stop_postgres
 }
 
 take_product_turn() {
 	if [ "$1" = libnats ]; then
 		measure_libnats
-	elif [ "$1" = nothing ]; then
-		! has_row writers || measure_writers_alone
+	elif [[ $1 =~ insert|nothing ]]; then
+		! has_row writers || measure_writers_alone "$1"
 	elif [[ ! $1 =~ eager|small|defaults || $round = 1 ]]; then
 		measure_product "$1"
 	fi
@@ -304,7 +370,8 @@ is_recorded() { [ -n "${figures[$1]:-}" ]; }
 # Records NAME_FIGURE_ratio for each figure that tuned Debezium has too.
 record_debezium_ratios() {
 	local name figure
-	for name in messages eager small defaults nothing {extension,kit,libnats,unacked}{,_bare} "${READ_INTERVALS[@]/#/kit_}"; do
+	for name in messages eager small defaults nothing insert insert_libnats copy \
+		{extension,kit,libnats,unacked,copy_libnats,copy_unacked}{,_bare} "${READ_INTERVALS[@]/#/kit_}"; do
 		for figure in rate bytes cpu_us nats_us mb p50_ms p99_ms percent whole_percent commits; do
 			if is_recorded "${name}_$figure" && is_recorded "debezium_$figure"; then
 				record_ratios "${name}_${figure}_ratio" "${name}_$figure" "debezium_$figure"
@@ -341,7 +408,11 @@ label_of() {
 		defaults) echo 'Debezium, defaults (one round)' ;;
 		libnats*) echo 'no relay: libnats alone' ;;
 		nothing) echo 'no outbox: only the UPDATE' ;;
-		unacked*) echo 'the same, without acknowledgements' ;;
+		insert) echo "no relay: a plain INSERT into Debezium's table" ;;
+		insert_libnats) echo 'the same, while libnats alone publishes at that rate' ;;
+		copy) echo 'SQL alone: a COPY into the sidecar, and no messages' ;;
+		copy_libnats*) echo 'a COPY into the sidecar, while libnats alone publishes' ;;
+		*unacked*) echo 'the same, without acknowledgements' ;;
 		kit_[0-9]*) echo "the kit, reading every ${1#kit_} ms" ;;
 		*) echo "the ${1%_bare}" ;;
 	esac
@@ -406,13 +477,14 @@ report_debezium() {
 			**A backlog of $BACKLOG events, with each product's usual message.** Ours has the headers of a CloudEvent, and tuned Debezium's has only an id.
 			The CPU time is that of the whole database, and of the JVM or the sidecar. Memory is the peak of the product's
 			private memory, in the database and outside, plus a sidecar's shared memory.
+			The kit's floor is one COPY of the source's rows into a table with the log's indexes. It has no receipts, checks or reports, and no message waits for its row.
 
 		TEXT
-		drain_table 'debezium messages small defaults extension kit libnats unacked'
+		drain_table 'debezium messages small defaults extension kit libnats unacked copy copy_libnats copy_unacked'
 	fi
 	if has_row equal; then
 		printf '\n%s\n\n' "**A backlog with messages of equal size.** Both editions have \`outbox.envelope = 'bare'\`."
-		drain_table 'debezium extension_bare kit_bare libnats_bare unacked_bare'
+		drain_table 'debezium extension_bare kit_bare libnats_bare unacked_bare copy_libnats_bare copy_unacked_bare'
 	fi
 	if has_row latency; then
 		cat <<-TEXT
@@ -432,9 +504,11 @@ report_debezium() {
 
 			**$WRITERS writers at full speed, for $RUN_SECONDS s.** A transaction has an UPDATE and one event.
 			The writers share the cores with NATS, and with the JVM or the sidecar, which usually have their own.
+			libnats alone sends once a millisecond here, while the extension sends each event at once.
 
 		TEXT
-		products_table 'debezium messages defaults extension kit nothing' commits:0:commits/s 'behind:0:events not yet published at the end'
+		products_table 'debezium messages defaults extension kit insert insert_libnats nothing' \
+			commits:0:commits/s 'behind:0:events not yet published at the end'
 	fi
 	edition_targets extension 1.6 2 0.2 0.05 1 1.3 0.05
 	edition_targets kit 1 1.3 0.7 1 1 1 0.25
