@@ -145,13 +145,5 @@ report_sidecars() {
 	compare_row 'the same: CPU time of the source, the sidecar and NATS, us an event' drain_us 1
 	target "an idle source's CPU time / release $release" ratio_percent_idle at_most 1.05
 	target "the source's CPU time at 200/s / release $release" ratio_percent_200 at_most 1.05
-	# Later releases have these gains already.
-	if [ "$release" = 1.7.0 ]; then
-		target "the source's CPU time at 20/s / release $release" ratio_percent_20 at_most 0.43
-		target "the source's CPU time at 200/s / release $release" ratio_percent_200 at_most 0.35
-		target "drain / release $release" ratio_drain at_least 1.6
-		target "a drain's CPU time / release $release" ratio_drain_us at_most 0.7
-	else
-		target "drain / release $release" ratio_drain at_least 0.9
-	fi
+	target "drain / release $release" ratio_drain at_least 0.9
 }

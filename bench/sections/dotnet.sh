@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154,SC2034
-# .NET: the package's saves beside a plain outbox table and the Producer.cs of 1.5.0, queries with and without it, and
+# .NET: the package's saves beside a plain outbox table, queries with and without it, and
 # the direct consumer beside a subscription. Each program runs through all rounds, after a warm-up that is not recorded.
 
 # shellcheck source=scripts/dotnet.sh
@@ -23,16 +23,6 @@ prepare_saves() {
 	sql -d queries -c 'INSERT INTO orders SELECT gen_random_uuid(), i FROM generate_series(1, 1000) i'
 }
 
-# Builds the same program with the last producer that was a file to copy.
-build_copied_producer() {
-	local commit
-	commit=$(sed -n 's/^1\.5\.0 //p' "$ROOT/sql/update/RELEASED")
-	git -C "$ROOT" show "$commit:examples/dotnet/Outbox/Producer.cs" >"$WORK/Producer.cs" ||
-		die 'this section needs the commit of release 1.5.0 in the history'
-	quietly "${DOTNET_BUILD[@]}" "$WORK/src/bench/dotnet" -p:ProducerFile="$WORK/Producer.cs" \
-		-p:ArtifactsPath="$WORK/copied"
-}
-
 # start_client NAME ASSEMBLY
 start_client() {
 	local to from
@@ -51,14 +41,14 @@ ask() {
 	say "$answer"
 }
 
-# save_on plain|extension|kit RELAYS [CLIENT]
+# save_on plain|extension|kit RELAYS
 save_on() {
 	local rate
 	set_workers "$2"
-	rate=$(ask "${3:-main}" "$1")
+	rate=$(ask main "$1")
 	set_workers 1
 	flush_relay extension
-	((round < 1)) || record "${3:-$1}_$2" "$rate"
+	((round < 1)) || record "$1_$2" "$rate"
 }
 
 query() {
@@ -72,25 +62,15 @@ query() {
 
 measure_saves() {
 	local -A to_client from_client
-	local client turns=('save_on extension 1' 'save_on plain 0' 'save_on extension 0' 'save_on kit 0' query)
-	local producers=('save_on extension 0 package' 'save_on extension 0 copied')
+	local turns=('save_on extension 1' 'save_on plain 0' 'save_on extension 0' 'save_on kit 0' query)
 	prepare_saves
 	start_client main "$(assembly Saves)"
-	# Each of the compared producers has a process that does nothing else, so that the JIT treats them alike.
-	start_client package "$(assembly Saves)"
-	start_client copied "$WORK/copied/bin/Saves/release/Saves.dll"
 	warm_up in_turns "${turns[@]}"
 	each_round in_turns "${turns[@]}"
 	say end >&"${to_client[main]}"
-	warm_up in_turns "${producers[@]}" "${producers[@]}" "${producers[@]}"
-	each_round in_turns "${producers[@]}"
-	for client in package copied; do
-		say end >&"${to_client[$client]}"
-	done
 	record_ratios ratio_extension extension_1 plain_0
 	record_ratios ratio_alone extension_0 plain_0
 	record_ratios ratio_kit kit_0 plain_0
-	record_ratios ratio_package package_0 copied_0
 	record_ratios ratio_bytes bytes_with bytes_without
 	record_ratios ratio_cpu cpu_with cpu_without
 }
@@ -169,7 +149,6 @@ run_dotnet() {
 	events=$(pick 1000 15000 30000)
 	need_dotnet
 	build_dotnet bench/dotnet examples/dotnet/DirectBilling
-	build_copied_producer
 	fresh_postgres
 	measure_saves
 	fresh_postgres 'track_commit_timestamp = on'
@@ -190,10 +169,6 @@ report_dotnet() {
 	table_row 'the extension, and no relay' "$(spread extension_0)" "$(spread ratio_alone 2)"
 	table_row 'the extension, while it publishes' "$(spread extension_1)" "$(spread ratio_extension 2)"
 	table_row 'the kit, and no sidecar' "$(spread kit_0)" "$(spread ratio_kit 2)"
-	printf '\n%s\n\n' 'The same saves on the extension, without a relay, with each producer in a process of its own:'
-	table_head '' 'saves/s' 'of Producer.cs'
-	table_row 'the Producer.cs of 1.5.0' "$(spread copied_0)" ''
-	table_row 'the package' "$(spread package_0)" "$(spread ratio_package 2)"
 	printf '\n%s\n\n' 'A query reads 1,000 aggregates that have no events, without tracking. Each row costs the client:'
 	table_head '' 'bytes' 'ns of CPU'
 	table_row 'without UseOutbox()' "$(spread bytes_without)" "$(spread cpu_without)"
@@ -203,7 +178,6 @@ report_dotnet() {
 	table_row subscription "$(spread subscription)" ''
 	table_row 'the worker, with one save for each batch of 100' "$(spread worker)" "$(spread ratio_worker 2)"
 	target 'saves with the extension / a plain outbox table' ratio_extension at_least 0.75
-	target 'saves with the package / the Producer.cs of 1.5.0' ratio_package at_least 0.95
 	target 'bytes of a query with UseOutbox() / without it' ratio_bytes at_most 1.1
 	target 'CPU time of a query with UseOutbox() / without it' ratio_cpu at_most 1.1
 	target 'rate of the worker / subscription' ratio_worker at_least 0.25

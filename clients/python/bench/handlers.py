@@ -6,7 +6,6 @@ and tolerates warnings.
 """
 
 import asyncio
-import importlib
 import logging
 import os
 import sys
@@ -17,7 +16,6 @@ from typing import Any
 
 import asyncpg
 import psycopg
-from psycopg.rows import namedtuple_row
 
 import pg_outbox.asyncpg
 import pg_outbox.psycopg
@@ -114,15 +112,4 @@ async def run_inbox() -> None:
     await asyncio.Event().wait()
 
 
-def run_loop() -> None:
-    loop: Any = importlib.import_module("released_loop")
-    loop.handle = lambda db, row: db.execute(effect, [row.payload["total"]])
-    with psycopg.connect(autocommit=True, prepare_threshold=None, row_factory=namedtuple_row) as db:
-        while True:
-            loop.handle_next(db)
-
-
-if kind == "loop":
-    run_loop()
-else:
-    asyncio.run(run_inbox() if kind == "inbox" else run_library())
+asyncio.run(run_inbox() if kind == "inbox" else run_library())

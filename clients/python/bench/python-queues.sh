@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154,SC2034
 # A queue with the library of clients/python, on psycopg with threads and on asyncpg. It is compared with the inbox
-# alone, with the plain loop of the last release that had no library, and with the library for TypeScript.
+# alone, and with the library for TypeScript.
 
 # shellcheck source=bench/queues/effects.sh
 . "$WORK/src/bench/queues/effects.sh"
@@ -9,8 +9,6 @@
 
 CLIENTS=(psycopg asyncpg)
 PYTHON_BATCH=100
-LOOP_RELEASE=1.6.0
-LOOP_COMMIT=e4d23f67
 
 # OLDEST_PYTHON_BIN can name the folder of a Python that has both drivers.
 install_python() {
@@ -25,13 +23,8 @@ install_python() {
 #   queue     handlers of single messages, SIZE at once; the client can also be typescript
 #   batches   a handler for batches of that size
 #   inbox     SIZE connections that have the table "events" in memory, and call inbox_accept() in place of take()
-#   loop      the plain loop, which handles one message at a time
 #   bare      SIZE handlers of single messages without a library, each attempt in a new thread
 start_consumer() {
-	if [ "$1" = loop ]; then
-		git -C "$ROOT" show "$LOOP_COMMIT:examples/python/handler.py" |
-			sed "s/'invoicing'/'$durable'/" >"$WORK/released_loop.py"
-	fi
 	if [ "$2" = typescript ]; then
 		node "$QUEUES/handlers.mjs" "$durable" "$1" "$3" &
 	elif [ "$1" = bare ]; then
@@ -57,7 +50,7 @@ from_table() {
 }
 
 measure_rates() {
-	local client turns=() slow_turns=("from_table loop short $short_backlog $(pick 30 100 500) loop psycopg 1")
+	local client turns=() slow_turns=()
 	local short="short $short_backlog $short_backlog" long="order $long_backlog $long_backlog"
 	send_both_backlogs
 	for client in "${CLIENTS[@]}"; do
@@ -74,7 +67,6 @@ measure_rates() {
 	for client in "${CLIENTS[@]}"; do
 		record_ratios "${client}_to_inbox" "${client}_single" "${client}_inbox"
 		record_ratios "${client}_to_single" "${client}_batches" "${client}_single"
-		record_ratios "${client}_to_loop" "${client}_slow" loop
 	done
 }
 
@@ -172,7 +164,6 @@ report_python_queues() {
 
 		Each rate begins with a filled queue: $short_backlog single messages, or $long_backlog in batches.
 		"The inbox alone" has the messages in memory, and calls \`inbox_accept()\` in the driver's \`transaction()\`.
-		With a handler that waits 10 ms, the example loop of $LOOP_RELEASE reaches $(spread loop) messages a second.
 		At one event a second, the library for TypeScript has a median latency of $(spread typescript_sparse 1) ms, from commit to commit.
 		The waiting handlers and the latency have $few_rounds rounds. Memory is measured once, with $memory_handler.
 
@@ -184,7 +175,6 @@ report_python_queues() {
 	client_row "messages/s in batches of $PYTHON_BATCH" batches
 	goal_row 'batches / single messages' to_single at_least 4
 	client_row 'messages/s with 32 handlers that wait 10 ms' slow
-	goal_row "waiting handlers / the loop of $LOOP_RELEASE" to_loop at_least 8
 	client_row 'median latency at 1 event/s, ms' sparse 1
 	goal_row 'median latency / TypeScript' to_typescript at_most 1.5
 	client_row "resident MB after $first_messages messages" early_mb 1 median

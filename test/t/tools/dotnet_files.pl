@@ -53,7 +53,7 @@ foreach my $project (@projects)
 {
 	my $folder = dirname($project);
 	my $text = slurp_file("$root/$project");
-	my @paths = grep { !/^\$\((?:ReleasedLibrary|ProducerFile)\)/ }
+	my @paths = grep { !/^\$\(ReleasedLibrary\)/ }
 	  $text =~ /<(?:Compile|Import|None|Project|ProjectReference) (?:Include|Project|Path)="(.*?)"/g,
 	  $text =~ /ReadAllText\('(.*?)'\)/g;
 	my @missing = grep { !matches($_) }
