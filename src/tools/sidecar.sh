@@ -375,11 +375,14 @@ include_settings() {
 
 # Single-user mode has no workers, so none can take the new password to the source of the last start.
 # The values travel as settings, and so never become SQL.
+# Nothing reads the log's indexes on given ids, and each event of a source would add an entry. The extension's update
+# leaves them, because it must not lock the log.
 set_up_bridge() {
 	supervise TERM "${named[@]}" "${server[0]}" --single "${server[@]:1}" -c exit_on_error=on -c log_min_error_statement=panic \
 		-c "sidecar.source=$conninfo" -c "sidecar.keep=$keep" postgres >/dev/null <<-'SQL' ||
 		CREATE EXTENSION IF NOT EXISTS outbox
 		ALTER EXTENSION outbox UPDATE
+		DO 'BEGIN FOR i IN 0..7 LOOP EXECUTE format(''DROP INDEX IF EXISTS outbox.log_%s_event'', i); END LOOP; END'
 		SELECT outbox.bridge(current_setting('sidecar.source'), keep => current_setting('sidecar.keep')::interval)
 	SQL
 		die 'could not set up the bridge'

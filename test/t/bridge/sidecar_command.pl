@@ -89,6 +89,8 @@ wait_until(60, sub { sidecar_check($data) =~ /aggregates_blocked/ });
 like(sidecar_check($data), qr/^0 .*aggregate file 1 waits/s, '--check names a blocked aggregate, and still passes');
 sidecar_sql($data, q{SELECT outbox.discard('too large', aggregate_type => 'file')});
 wait_until(60, sub { sidecar_check($data) =~ /^0 ok/ });
+is(sidecar_sql($data, q{SELECT count(*) FROM pg_indexes WHERE indexdef ~ 'outbox.log_0 .*event_id'}),
+	1, 'its log has only one index on the ids');
 is(sidecar_sql($data, 'SHOW listen_addresses'), '', 'it does not listen on the network');
 is(join(' ', map { sprintf('%o', (stat)[2] & oct('777')) } $data, "$data/pgpass", "$data/nats-login"), '700 600 600', 'its files are private');
 
