@@ -33,6 +33,7 @@ static int64 bookkeeping_at = NEVER; /* it has made receipts since the last read
 static int64 looked_at; /* when the last call began that asked for events */
 static int64 active_at; /* when the last event came */
 static int64 large_page_at;
+static bool is_behind; /* the last call brought as many events as a page can have */
 
 static bool
 may_call_next(int64 now)
@@ -40,12 +41,16 @@ may_call_next(int64 now)
 	return standing != NULL && now >= paused_until && now - active_at < IDLE_US;
 }
 
-/* With small pages, one report a second is enough. A backfill may be waiting for the outcomes of large ones. */
+/*
+ * One report a second is enough, unless pages are large: a backfill may be waiting for their outcomes. That does not
+ * matter while this worker is behind, and reports would then slow it down.
+ */
 bool
 outbox_choice_is_report_due(int64 report_at)
 {
 	int64 now = outbox_clock_now();
-	bool can_wait = bookkeeping_at != NEVER && may_call_next(now) && now - large_page_at >= 2 * BOOKKEEPING_US;
+	bool may_be_awaited = !is_behind && now - large_page_at < 2 * BOOKKEEPING_US;
+	bool can_wait = bookkeeping_at != NEVER && may_call_next(now) && !may_be_awaited;
 
 	return now >= bookkeeping_at || (now >= report_at && !can_wait);
 }
@@ -146,6 +151,7 @@ outbox_choice_call(const OutboxRequest *request, OutboxCall *call)
 		active_at = outbox_clock_now();
 	if (outbox_source_rows() > LARGE_PAGE_ROWS)
 		large_page_at = active_at;
+	is_behind = outbox_source_rows() > OUTBOX_PAGE_ROWS;
 	return NULL;
 }
 
