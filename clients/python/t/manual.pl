@@ -1,7 +1,7 @@
 # The code and the commands of docs/python.md lead to a handled event, as printed, and its test passes without NATS.
 # So do the frameworks of the library's README. The last release's page runs too,
 # because its programs must keep working.
-# install.pl covers the ways to install, and recipes.pl the recipes.
+# install.pl covers the ways to install, recipes.pl the recipes, and test/t/update/guide_programs.pl an update.
 
 use strict;
 use warnings;
@@ -29,39 +29,8 @@ my $orders = 0;
 # The page that is being checked, and the folder with its files.
 my (@blocks, $project);
 
-# What the page expects an application to have.
-my %files = (
-	'manage.py' => <<'PYTHON', 'settings.py' => <<'PYTHON', 'shop/models.py' => <<'PYTHON', 'models.py' => <<'PYTHON');
-from django.core.management import execute_from_command_line
-execute_from_command_line()
-PYTHON
-INSTALLED_APPS = ["pg_outbox", "shop"]
-DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
-DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "TEST": {"NAME": "postgres"}}}
-PYTHON
-from django.db import models
-class Order(models.Model):
-    total = models.DecimalField(max_digits=12, decimal_places=2)
-class Invoice(models.Model):
-    order_id = models.IntegerField()
-    total = models.DecimalField(max_digits=12, decimal_places=2)
-PYTHON
-from decimal import Decimal
-from flask_sqlalchemy import SQLAlchemy
-from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
-class Base(DeclarativeBase):
-    id: Mapped[int] = mapped_column(primary_key=True)
-    total: Mapped[Decimal]
-class Order(Base):
-    __tablename__ = "shop_order"
-class Invoice(Base):
-    __tablename__ = "shop_invoice"
-    order_id: Mapped[int]
-db = SQLAlchemy()
-PYTHON
-
 # conda-forge has no django-tenants.
-$files{'django_tenants/utils.py'} = <<'PYTHON';
+my $tenants = <<'PYTHON';
 from contextlib import contextmanager
 schemas = []
 @contextmanager
@@ -150,12 +119,11 @@ sub open_page
 {
 	# This is the step that docs/upgrading.md has for the hooks of the last release.
 	@blocks = map { $_->{text} =~ s/\(include_commit=True\)//r } @_;
-	$project = PostgreSQL::Test::Utils::tempdir('project');
-	my %all = (%files, 'shop/__init__.py' => '', map { /\A# (\S+\.py)\n/ ? ($1 => $_) : () } @blocks);
-
-	$all{'test_hook.py'} = "from shop.outbox_handlers import billing\n" . printed(qr/schema_context/) . $test_of_hook;
-	make_path("$project/shop", "$project/django_tenants");
-	append_to_file("$project/$_", $all{$_}) foreach keys %all;
+	$project = guide_project(@blocks);
+	make_path("$project/django_tenants");
+	append_to_file("$project/django_tenants/utils.py", $tenants);
+	append_to_file("$project/test_hook.py",
+		"from shop.outbox_handlers import billing\n" . printed(qr/schema_context/) . $test_of_hook);
 	return;
 }
 

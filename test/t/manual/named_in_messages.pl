@@ -66,6 +66,14 @@ foreach my $name (sort keys %trees)
 	is(join("\n", grep { !$exists{$_} } @places), '', "$name: all " . @places . ' pages and sections exist');
 }
 
+# Users search the steps of an update for the words of their error.
+my ($steps) = page_text('docs/upgrading.md') =~ /^### From \d(.*?)^### /ms;
+my @quoted = $steps =~ /"([^"]+)"/g or die 'the steps quote no message';
+my $messages = join('', sources_of(checkout()),
+	map { slurp_file($_) } glob(checkout() . '/clients/{python/src/pg_outbox,typescript/src}/*/*.{py,ts}'));
+
+is_deeply([ grep { index($messages, $_) < 0 } @quoted ], [], 'the steps of the update quote messages of this version');
+
 # The released comment of outbox.arm() names upgrading.md.
 ok((grep { $_ eq 'backups.md' } links('docs/upgrading.md')), 'upgrading.md leads on to the page on copies');
 

@@ -50,13 +50,14 @@ sub lost_without
 # These words make a file run the SDK, or need an environment or npm. The brackets keep them out of this file.
 my @with_sdk = grep { text_of($_) =~ /^use OutboxDotne[t];|\bqx\(dotne[t] /m } @all;
 my @with_python = grep { text_of($_) =~ /^use OutboxPytho[n];/m } @all;
+my @with_typescript = grep { text_of($_) =~ /^use OutboxTypescrip[t];/m } @all;
 my @with_npm = grep { text_of($_) =~ /^needs_np[m]|\bnpm_folde[r]\(|NEWER_NODE_BI[N]/m } @all;
 
 like("@all", qr{ $_/}, "a run has the tests of $_") foreach qw(dotnet python typescript);
 is_deeply(lost_without('dotnet'), \@with_sdk, 'without dotnet, it loses only the files that need the SDK');
 ok(!grep({ $_ eq 'dotnet/page.pl' } @with_sdk), '... and so keeps those that read the C#');
 is_deeply(lost_without('python'), \@with_python, 'without python, it loses the files that need its environments');
-is_deeply(lost_without('typescript'), [ grep { m{^typescript/} } @all ], "without typescript, that client's files");
+is_deeply(lost_without('typescript'), \@with_typescript, 'without typescript, the files that need its build');
 is_deeply(lost_without('npm'), \@with_npm, 'without npm, each file that needs it');
 is_deeply(lost_without('dotnet,npm'), [ sort(uniq(@with_sdk, @with_npm)) ], 'it can leave out several');
 
