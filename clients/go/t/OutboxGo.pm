@@ -18,7 +18,7 @@ use OutboxNode qw(checkout);
 use PostgreSQL::Test::Utils;
 use Test::More;
 
-our @EXPORT = qw(needs_go go_library run_go go_or_die go_build go_test_program check_go_tests);
+our @EXPORT = qw(needs_go go_library run_go go_or_die go_downloads go_build go_test_program check_go_tests);
 
 sub go_library { return checkout() . '/clients/go' }
 
@@ -51,6 +51,9 @@ sub go_or_die
 	croak "go @arguments: $output" if !$ok;
 	return $output;
 }
+
+# Returns a value for GOPROXY, with which the modules that tasks/build.sh has downloaded stand for the public proxy.
+sub go_downloads { return 'file://' . (go_or_die('/', qw(env GOMODCACHE)) =~ s/\n//r) . '/cache/download' }
 
 sub _new_path { return PostgreSQL::Test::Utils::tempdir('go') . '/program' }
 

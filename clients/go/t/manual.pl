@@ -25,8 +25,7 @@ my @blocks = blocks('docs/go.md');
 my ($program, @fragments) = map { $_->{text} } grep { $_->{language} eq 'go' } @blocks;
 my $server = '127.0.0.1:' . $node->port;
 
-# The modules that tasks/build.sh has downloaded stand for the public proxy.
-local $ENV{GOPROXY} = 'file://' . (go_or_die($work, qw(env GOMODCACHE)) =~ s/\n//r) . '/cache/download';
+local $ENV{GOPROXY} = go_downloads();
 local @ENV{qw(GOSUMDB HOME GOMODCACHE)} = ('off', $work, "$work/modules");
 local $ENV{GOFLAGS} = "$ENV{GOFLAGS} -modcacherw -vet=off";
 

@@ -14,10 +14,11 @@ use warnings;
 use Exporter 'import';
 use IPC::Run;
 use OutboxNode qw(checkout);
-use PostgreSQL::Test::Utils qw(slurp_file);
+use PostgreSQL::Test::Utils qw(slurp_file system_or_bail);
 use Test::More;
 
-our @EXPORT = qw(needs_java java_library published_modules java_command run_java check_junit jdbc_url);
+our @EXPORT = qw(needs_java java_library published_modules link_maven_downloads java_command run_java check_junit
+  jdbc_url);
 
 # These make a JVM start quickly, and keep dozens of them small.
 my @CHEAP = qw(-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xshare:auto -XX:-UsePerfData -Xms32m -Xmx512m);
@@ -36,6 +37,17 @@ sub published_modules
 sub needs_java
 {
 	plan skip_all => 'no build for Java: scripts/test makes it' if !$ENV{OUTBOX_MAVEN_REPOSITORY};
+	return;
+}
+
+# Makes a new repository for Maven, which has what other builds have downloaded, but nothing of ours.
+sub link_maven_downloads
+{
+	my ($folder) = @_;
+	my @downloaded = grep { !m{/pgoutbox$} } glob("'$ENV{OUTBOX_MAVEN_REPOSITORY}/*'");
+
+	system_or_bail('mkdir', $folder);
+	system_or_bail(qw(ln -s), @downloaded, $folder);
 	return;
 }
 

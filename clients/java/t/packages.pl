@@ -32,14 +32,11 @@ sub check_commands
 	return;
 }
 
-# Makes a new project, and a repository that has what other builds have downloaded, but nothing of ours.
+# Makes a new project, and a new repository.
 sub start_afresh
 {
-	my @downloaded = grep { !m{/pgoutbox$} } glob("'$ENV{OUTBOX_MAVEN_REPOSITORY}/*'");
-
 	system_or_bail(qw(rm -rf), "$work/repository", "$work/shop", "$work/guide");
-	system_or_bail('mkdir', "$work/repository");
-	system_or_bail(qw(ln -s), @downloaded, "$work/repository");
+	link_maven_downloads("$work/repository");
 	system_or_bail(qw(cp -R), java_library() . '/t/project', "$work/shop");
 	return;
 }

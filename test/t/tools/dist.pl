@@ -1,5 +1,5 @@
 # "make dist" writes the archives, the kit and their checksums from the last commit, and names the toolchains that are
-# missing or fail. Building one library keeps the others. test/t/dotnet/make_dist.pl runs it with the real toolchains.
+# missing or fail. Building one library keeps the others. make_dist.pl runs it with the real toolchains.
 
 use strict;
 use warnings;

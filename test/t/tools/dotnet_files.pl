@@ -26,7 +26,7 @@ sub files
 	return map { matches($_) } @patterns;
 }
 
-my @tests = files('test/t/dotnet/*.pl', 'test/t/libraries/dotnet.pl');
+my @tests = files('test/t/dotnet/*.pl', 'test/t/libraries/dotnet.pl', 'test/t/tools/make_dist.pl');
 my @scripts = files('scripts/dotnet.sh', 'bench/sections/dotnet*.sh', 'examples/dotnet/demo', 'examples/dotnet/*.sh',
 	'test/dotnet-*/*.sh');
 my @projects = files(map { "$_/{,*/}*.{csproj,props,slnx}" }
