@@ -36,7 +36,6 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: '3.14'
-      - run: pip install hatchling
       - run: make dist
       - name: Check that no library was left out
         run: ls dist/*.nupkg dist/*.tgz dist/*.whl dist/pg-outbox-go-* dist/pg-outbox-java-*

@@ -140,6 +140,12 @@ dist_of('python');
 is(libraries(), 'by-python3', 'a package that has changed is removed, and gets no new checksum');
 isnt(slurp_file("$clone/dist/by-python3"), $wheel, 'a library that is named is built again');
 
+# This Python has pip, which must then fetch the build's backend.
+mock(python3 => q{case "$*" in *hatchling* | *--no-build-isolation*) exit 1 ;; esac
+	while [ $# -gt 0 ]; do [ "$1" != --wheel-dir ] || echo isolated >"$2/by-pip"; shift; done});
+dist_of('python');
+is(libraries(), 'by-pip', 'the wheel needs no installed hatchling');
+
 commit_all($clone);
 dist_of('dotnet');
 is_deeply(written(), [qw(by-dotnet outbox-99.0.0.tar.gz outbox-99.0.0.zip outbox-source.sql)],
