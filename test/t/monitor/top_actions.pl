@@ -357,8 +357,10 @@ failing('a/1');
 app(q{SELECT outbox.put_message('billing', 'order', i::text, 'e', '{}') FROM generate_series(1, 250) i;
 	SELECT outbox.snooze_message('billing', event_id, attempt, '1 hour') FROM outbox.receive('billing', 250)});
 sql('ALTER TABLE outbox.queued_message SET (autovacuum_enabled = off)');
-flood($node, 21_000);
+# A screen counts the messages until the statistics know of them, and its session may report those reads much later.
 close_top();
+wait_for_query($node, 'postgres', q{SELECT count(*) = 0 FROM pg_stat_activity WHERE usename = 'operator'});
+flood($node, 21_000);
 wait_for_query($node, 'postgres', q{SELECT pg_stat_get_live_tuples('outbox.queued_message'::regclass) > 21000});
 my $reads = q{SELECT sum(pg_stat_get_tuples_returned(oid)) FROM pg_class WHERE relname ^@ 'queued_message'};
 foreach my $role (qw(app monitor))
@@ -370,7 +372,9 @@ foreach my $role (qw(app monitor))
 	is(scalar(() = $listed =~ / waiting +0 /g), 200, 'and are listed as waiting');
 	plain_top($node, $role, qw(-v subscriptions));
 	wait_for_query($node, 'postgres', "SELECT count(*) = 0 FROM pg_stat_activity WHERE usename = '$role'");
-	cmp_ok(sql($reads) - $before, '<', 21_000, 'no refresh reads the backlog');
+	cmp_ok(sql($reads) - $before, '<', 21_000, "for $role, no refresh reads the backlog")
+	  or diag(sql(q{SELECT relname, pg_stat_get_numscans(oid), pg_stat_get_tuples_returned(oid)
+	                FROM pg_class WHERE relname ^@ 'queued_message'}));
 }
 
 sql(q{UPDATE outbox.queued_message SET failed_at = now() - interval '1 hour', last_error = 'old', attempts = 1
