@@ -230,9 +230,14 @@ end_lease($source);
 $second->start;
 $second->safe_psql('postgres', sprintf(q{SELECT outbox.bridge('%s', '1 day')}, source_conninfo($source, 'other')));
 wait_bridge($second, 'postgres', q{state = 'active' AND saved}) or die 'no takeover';
-$second->safe_psql('postgres', q{SELECT * FROM outbox.erase('gone', '2'); SELECT outbox.resume()});
+$second->safe_psql('postgres', q{SELECT * FROM outbox.erase('gone', '2')});
+
+# That sidecar has the job too, and must leave it to the one that comes back.
+$nats->freeze;
+$second->safe_psql('postgres', 'SELECT outbox.resume()');
 wait_bridge($second, 'postgres', 'saved') or die 'not saved';
 $second->stop;
+$nats->thaw;
 $source->safe_psql('shop', 'ALTER ROLE sidecar LOGIN');
 check_replay($id, \@recent, 'a job goes on when the lease returns, without what the other sidecar has erased');
 
