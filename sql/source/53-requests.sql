@@ -19,7 +19,8 @@ BEGIN
         requested_at timestamptz NOT NULL DEFAULT clock_timestamp(),
         state        text        NOT NULL DEFAULT 'waiting',
         reported_at  timestamptz,
-        outcome      bytea                     -- the result or the error; for a replay, the sidecar's job
+        outcome      bytea,                    -- the result or the error; for a replay, the sidecar's job
+        unfinished   int8multirange            -- the numbers of the events that were unfinished when the replay began
     );
     CREATE INDEX source_request_waiting ON outbox.source_request (n) WHERE state = 'waiting';
     ALTER TABLE outbox.source_request ALTER call SET STATISTICS 0, ALTER outcome SET STATISTICS 0;
@@ -62,7 +63,7 @@ END $$;
 COMMENT ON FUNCTION outbox.source_handed_replays IS
 'part of outbox.source_read(): the replays that a new holder of the lease must know';
 
--- A replay that was begun on a sidecar gets its row here.
+-- A replay that was begun on a sidecar gets its row here. Call this after the report's events are finished.
 CREATE OR REPLACE FUNCTION outbox.source_finish_requests(outcomes jsonb) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO outbox.source_request AS q (request_id, action, replay, state, reported_at, outcome)
@@ -72,6 +73,10 @@ BEGIN
     ON CONFLICT (request_id) DO UPDATE
     SET state = excluded.state, reported_at = excluded.reported_at, outcome = excluded.outcome
     WHERE q.state NOT IN ('done', 'failed');
+    UPDATE outbox.source_request q
+    SET unfinished = (SELECT coalesce(range_agg(r.open), '{}') FROM outbox.source_receipt r)
+    FROM jsonb_to_recordset(outcomes) o (request_id uuid, is_planned boolean)
+    WHERE q.request_id = o.request_id AND o.is_planned AND q.unfinished IS NULL;
     IF outcomes @> '[{"state": "done"}]' THEN
         DELETE FROM outbox.source_request q
         WHERE q.state IN ('done', 'failed', 'cancelled') AND q.reported_at < clock_timestamp() - interval '30 days';

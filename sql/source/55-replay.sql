@@ -72,7 +72,8 @@ END $$;
 COMMENT ON FUNCTION outbox.source_find_aggregate IS
 'part of outbox.source_read(): finds about the next 1,000 published events of one aggregate, and reads no other event';
 
--- If the filter has "found_events", only those are read.
+-- If the filter has "found_events", only those are read. If it names a replay in "as_of", the events that were
+-- published after that began are left out. The replay may have passed their predecessors.
 CREATE OR REPLACE FUNCTION outbox.source_published(filter jsonb, after bigint, up_to bigint)
 RETURNS TABLE (
     sequence bigint, event_id uuid, created_at timestamptz, occurred_at timestamptz, not_before timestamptz,
@@ -84,15 +85,17 @@ LANGUAGE sql STABLE AS $$
            e.content_type, e.dataschema, e.headers, e.payload
     FROM (SELECT (filter->>'from_time')::timestamptz, (filter->>'to_time')::timestamptz,
                  decode(filter->>'aggregate_type', 'hex'), decode(filter->>'aggregate_id', 'hex'),
-                 decode(filter->>'event_type', 'hex')
-          OFFSET 0) f (from_time, to_time, aggregate_type, aggregate_id, event_type),
+                 decode(filter->>'event_type', 'hex'),
+                 (SELECT range_agg(q.unfinished) FROM outbox.source_request q
+                  WHERE q.request_id = (filter->>'as_of')::uuid)
+          OFFSET 0) f (from_time, to_time, aggregate_type, aggregate_id, event_type, unfinished),
          (SELECT * FROM outbox.source_runs(after, up_to) WHERE filter->'found_events' IS NULL
           UNION ALL
           SELECT n::bigint, n::bigint + 1, at::bigint - n::bigint
           FROM jsonb_each_text(filter->'found_events') one (at, n)) r,
          LATERAL (
              SELECT * FROM outbox.source_event s
-             WHERE s.n >= r.first AND s.n < r.next AND s.payload_kind <> 'e'
+             WHERE s.n >= r.first AND s.n < r.next AND s.payload_kind <> 'e' AND (s.n <@ f.unfinished) IS NOT TRUE
                AND s.created_at BETWEEN f.from_time AND f.to_time
                AND (f.aggregate_type IS NULL OR convert_to(s.aggregate_type, 'UTF8') = f.aggregate_type)
                AND (f.aggregate_id IS NULL OR convert_to(s.aggregate_id, 'UTF8') = f.aggregate_id)

@@ -1881,7 +1881,6 @@ ALTER TABLE outbox.replay_job
     ADD COLUMN has_end boolean,
     ADD COLUMN lacks_oldest boolean,
     ADD COLUMN passed_at timestamptz,
-    ADD COLUMN passed_due_at timestamptz,
     ADD COLUMN unsure_from timestamptz,
     ADD COLUMN passed_aggregates bytea;
 
@@ -4583,8 +4582,7 @@ BEGIN
                    'pass replay_is_done => true.';
     END IF;
     SELECT * INTO job FROM jsonb_to_record(outbox.recorded_replay(latest.batch_id)) j (
-        has_end boolean, lacks_oldest boolean, passed_due_at timestamptz, unsure_from timestamptz,
-        takeover_position bigint);
+        has_end boolean, lacks_oldest boolean, unsure_from timestamptz);
     flaw := CASE
         WHEN latest.batch_id IS NULL THEN NULL
         WHEN latest.any_runs THEN 'A replay into it is not done yet.'
@@ -4603,10 +4601,6 @@ BEGIN
         WHEN EXISTS (SELECT FROM outbox.replays r
                      WHERE r.target_stream = stream COLLATE "C" AND r.source = 'log' AND r.batch_id <> latest.batch_id)
         THEN 'It has had an earlier replay, so older events may follow newer ones.'
-        -- The source does not know when an event was published.
-        WHEN job.passed_due_at < latest.started_at AND job.takeover_position IS NOT NULL
-        THEN 'The last replay into it has passed a failed or waiting event, and was then interrupted, as by a deploy. '
-             'It may have sent that event''s successors alone.'
         WHEN job.unsure_from < held_at
         THEN 'The last replay into it has passed an event from before the hold that was not published yet.'
         WHEN live.subject IN ('', '>') AND num_nonnulls(latest.subject, latest.aggregate_type) = 0
@@ -4827,7 +4821,7 @@ CREATE TABLE outbox.kit_move (
 );
 COMMENT ON TABLE outbox.kit_move IS 'has a row if this database had the kit before the extension';
 SELECT pg_catalog.pg_extension_config_dump('outbox.kit_move', '');
-INSERT INTO outbox.kit_move SELECT pg_catalog.now() WHERE pg_catalog.to_regnamespace('outbox_kit') IS NOT NULL;
+INSERT INTO outbox.kit_move SELECT pg_catalog.now() WHERE pg_catalog.to_regclass('outbox_kit.source_event') IS NOT NULL;
 CREATE FUNCTION outbox.has_removed_events() RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (SELECT FROM outbox.kit_move)
@@ -5254,7 +5248,7 @@ BEGIN
         'aggregate_type', encode(convert_to(job.aggregate_type, 'UTF8'), 'hex'),
         'aggregate_id', encode(convert_to(job.aggregate_id, 'UTF8'), 'hex'),
         'event_type', encode(convert_to(job.event_type, 'UTF8'), 'hex'),
-        'by_aggregate', job.takeover_by_aggregate));
+        'by_aggregate', job.takeover_by_aggregate, 'as_of', CASE job.to_position WHEN 0 THEN job.batch_id END));
 END $$;
 CREATE OR REPLACE FUNCTION outbox.takeover_counts(job outbox.replay_job, answer jsonb)
 RETURNS TABLE (event_type text, events bigint, bytes bigint, first_position bigint, last_position bigint,
@@ -5512,7 +5506,8 @@ VALUES ('reader', 'EXECUTE', 'check_log_replay', '2.0.0');
 CREATE TABLE outbox.handed_replay (
     batch_id uuid PRIMARY KEY,
     step     text,  -- what its worker does first. plan: it is a request; refuse: only another sidecar can run it
-    reported text   -- the xmin of the job's row as the source has it
+    reported text,  -- the xmin of the job's row as the source has it
+    may_send boolean NOT NULL DEFAULT false  -- the source has had the planned job, and has noted its unfinished events
 );
 COMMENT ON TABLE outbox.handed_replay IS 'the replays that a sidecar has reported to its source, or has taken from it';
 CREATE FUNCTION outbox.whole_error(message text, detail text, hint text) RETURNS text LANGUAGE sql STABLE
@@ -5558,6 +5553,10 @@ BEGIN
         END IF;
         job.has_start := true;
         job.takeover_position := nullif(greatest(job.takeover_position, job.to_position), 0);
+        -- No log knows which aggregates the job has passed on another sidecar, so only the source decides from now on.
+        IF job.passed_at IS NOT NULL THEN
+            job.to_position := 0;
+        END IF;
         job.ranges := ARRAY(SELECT r.generation FROM outbox.ring r);
     END IF;
     job.updated_at := clock_timestamp();
@@ -5582,6 +5581,12 @@ BEGIN
     END LOOP;
 END $$;
 COMMENT ON FUNCTION outbox.take_over_replays IS 'for the bridge''s worker: goes on with the replays of the source';
+CREATE FUNCTION outbox.source_lacks_replay(job outbox.replay_job) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT job.source = 'log' AND EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress ? 'encoding')
+       AND NOT EXISTS (SELECT FROM outbox.handed_replay h WHERE h.batch_id = job.batch_id AND h.may_send)
+$$;
+COMMENT ON FUNCTION outbox.source_lacks_replay IS 'for a replay''s worker: whether it must wait for the next report';
 CREATE FUNCTION outbox.settled_horizon(job outbox.replay_job, OUT horizon jsonb)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -5756,11 +5761,12 @@ BEGIN
     RETURN (
         SELECT jsonb_agg(jsonb_build_object('request_id', o.request_id, 'action', o.action, 'state', o.state,
                                             'outcome', encode(convert_to(o.outcome::text, 'UTF8'), 'hex'),
-                                            'version', o.version))
-        FROM (SELECT c.request_id, c.action, c.state, c.outcome, NULL AS version FROM outbox.bridge_call c
-              WHERE c.is_due
+                                            'version', o.version, 'is_planned', o.is_planned))
+        FROM (SELECT c.request_id, c.action, c.state, c.outcome, NULL AS version, false AS is_planned
+              FROM outbox.bridge_call c WHERE c.is_due
               UNION ALL
-              (SELECT j.batch_id, 'replay', j.state, outbox.replay_record(j, h.step), j.xmin::text
+              (SELECT j.batch_id, 'replay', j.state, outbox.replay_record(j, h.step), j.xmin::text,
+                      h.step IS NULL AND j.state IN ('queued', 'running')
                FROM outbox.replay_job j LEFT JOIN outbox.handed_replay h USING (batch_id)
                WHERE j.source <> 'verify' AND h.reported IS DISTINCT FROM j.xmin::text
                  AND NOT EXISTS (SELECT FROM outbox.bridge_call c WHERE c.request_id = j.batch_id)
@@ -5777,6 +5783,12 @@ BEGIN
     SELECT o.request_id, o.version FROM jsonb_to_recordset(outcomes) o (request_id uuid, version text)
     WHERE o.version IS NOT NULL
     ON CONFLICT (batch_id) DO UPDATE SET reported = excluded.reported;
+    UPDATE outbox.handed_replay h SET may_send = true
+    FROM jsonb_to_recordset(outcomes) o (request_id uuid, is_planned boolean)
+    WHERE h.batch_id = o.request_id AND o.is_planned AND NOT h.may_send;
+    IF FOUND THEN
+        PERFORM outbox.tell_replayers();
+    END IF;
 END $$;
 COMMENT ON FUNCTION outbox.bridge_note_requests IS
 'part of outbox.bridge_advance(): notes that the source has recorded these outcomes';

@@ -20,7 +20,6 @@
 typedef struct OutboxReplayPassed
 {
 	TimestampTz at; /* the start of the first run that has passed one */
-	TimestampTz due_at; /* none of them can be published earlier */
 	TimestampTz unsure_from; /* a stream may have had one of them since then */
 	bytea *aggregates; /* a bitmap of OUTBOX_PASSED_BYTES */
 } OutboxReplayPassed;

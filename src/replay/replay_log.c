@@ -176,11 +176,11 @@ pass(LogSource *source, const OutboxRow *row)
 {
 	uint64 bit = aggregate_bit(source);
 	int state = has_delivery(source, source->behind) ? source->delivery_state : DELIVERY_RETRY;
-	TimestampTz due_at = Max(source->began_at, row->not_before - outbox_unix_us(0));
+	bool is_due = row->not_before - outbox_unix_us(0) <= source->began_at;
 
 	if (state == DELIVERY_DISCARDED || source->only_counts)
 		return;
-	if (passed.unsure_from == 0 && state == DELIVERY_RETRY && due_at == source->began_at && !has_passed_aggregate(source))
+	if (passed.unsure_from == 0 && state == DELIVERY_RETRY && is_due && !has_passed_aggregate(source))
 		passed.unsure_from = sendable_from(row);
 	if (passed.aggregates == NULL)
 	{
@@ -189,7 +189,6 @@ pass(LogSource *source, const OutboxRow *row)
 	}
 	((bits8 *) VARDATA(passed.aggregates))[bit / 8] |= 1 << bit % 8;
 	passed.at = source->began_at;
-	passed.due_at = passed.due_at == 0 ? due_at : Min(passed.due_at, due_at);
 }
 
 OutboxReplayPassed

@@ -9,7 +9,6 @@
 #include "postgres.h"
 
 #include "utils/memutils.h"
-#include "utils/timestamp.h"
 #include "utils/wait_event.h"
 
 #include "replay/replay_sources.h"
@@ -109,10 +108,6 @@ outbox_replay_takeover_open(const OutboxReplayJob *job, OutboxDatabase *database
 	source->base.next = next;
 	source->base.rest = rest;
 	source->base.close = close_source;
-	/* The source does not know when an event was published, so it cannot leave those out. */
-	if (job->passed.due_at != 0 && job->passed.due_at < GetCurrentTimestamp())
-		strlcpy(source->base.note, "it has passed unpublished events, and may have sent their successors without them after a restart",
-				sizeof(source->base.note));
 	source->memory = memory;
 	source->job = job;
 	source->envelope = envelope;

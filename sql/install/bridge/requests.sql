@@ -96,11 +96,12 @@ BEGIN
     RETURN (
         SELECT jsonb_agg(jsonb_build_object('request_id', o.request_id, 'action', o.action, 'state', o.state,
                                             'outcome', encode(convert_to(o.outcome::text, 'UTF8'), 'hex'),
-                                            'version', o.version))
-        FROM (SELECT c.request_id, c.action, c.state, c.outcome, NULL AS version FROM outbox.bridge_call c
-              WHERE c.is_due
+                                            'version', o.version, 'is_planned', o.is_planned))
+        FROM (SELECT c.request_id, c.action, c.state, c.outcome, NULL AS version, false AS is_planned
+              FROM outbox.bridge_call c WHERE c.is_due
               UNION ALL
-              (SELECT j.batch_id, 'replay', j.state, outbox.replay_record(j, h.step), j.xmin::text
+              (SELECT j.batch_id, 'replay', j.state, outbox.replay_record(j, h.step), j.xmin::text,
+                      h.step IS NULL AND j.state IN ('queued', 'running')
                FROM outbox.replay_job j LEFT JOIN outbox.handed_replay h USING (batch_id)
                WHERE j.source <> 'verify' AND h.reported IS DISTINCT FROM j.xmin::text
                  AND NOT EXISTS (SELECT FROM outbox.bridge_call c WHERE c.request_id = j.batch_id)
@@ -118,6 +119,12 @@ BEGIN
     SELECT o.request_id, o.version FROM jsonb_to_recordset(outcomes) o (request_id uuid, version text)
     WHERE o.version IS NOT NULL
     ON CONFLICT (batch_id) DO UPDATE SET reported = excluded.reported;
+    UPDATE outbox.handed_replay h SET may_send = true
+    FROM jsonb_to_recordset(outcomes) o (request_id uuid, is_planned boolean)
+    WHERE h.batch_id = o.request_id AND o.is_planned AND NOT h.may_send;
+    IF FOUND THEN
+        PERFORM outbox.tell_replayers();
+    END IF;
 END $$;
 COMMENT ON FUNCTION outbox.bridge_note_requests IS
 'part of outbox.bridge_advance(): notes that the source has recorded these outcomes';

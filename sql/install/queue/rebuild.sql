@@ -120,8 +120,7 @@ BEGIN
                    'pass replay_is_done => true.';
     END IF;
     SELECT * INTO job FROM jsonb_to_record(outbox.recorded_replay(latest.batch_id)) j (
-        has_end boolean, lacks_oldest boolean, passed_due_at timestamptz, unsure_from timestamptz,
-        takeover_position bigint);
+        has_end boolean, lacks_oldest boolean, unsure_from timestamptz);
     flaw := CASE
         WHEN latest.batch_id IS NULL THEN NULL
         WHEN latest.any_runs THEN 'A replay into it is not done yet.'
@@ -140,10 +139,6 @@ BEGIN
         WHEN EXISTS (SELECT FROM outbox.replays r
                      WHERE r.target_stream = stream COLLATE "C" AND r.source = 'log' AND r.batch_id <> latest.batch_id)
         THEN 'It has had an earlier replay, so older events may follow newer ones.'
-        -- The source does not know when an event was published.
-        WHEN job.passed_due_at < latest.started_at AND job.takeover_position IS NOT NULL
-        THEN 'The last replay into it has passed a failed or waiting event, and was then interrupted, as by a deploy. '
-             'It may have sent that event''s successors alone.'
         WHEN job.unsure_from < held_at
         THEN 'The last replay into it has passed an event from before the hold that was not published yet.'
         WHEN live.subject IN ('', '>') AND num_nonnulls(latest.subject, latest.aggregate_type) = 0
@@ -370,13 +365,14 @@ CALL outbox.declare_reason('rebuild_failed', 'critical', found_by => 'outbox.reb
     section => 'Queue is rebuilt', meaning => 'a queue stays held, because its history was empty or incomplete',
     remedy => 'Replay into a new stream, and rebuild the queue again.');
 
--- A move from the kit leaves the published events in the schema outbox_kit, which the user drops later.
+-- A move from the kit leaves the published events in the kit's table, which the user drops later. The extension is
+-- created in that move, so this also records one from a kit of an earlier version.
 CREATE TABLE outbox.kit_move (
     noted_at timestamptz NOT NULL
 );
 COMMENT ON TABLE outbox.kit_move IS 'has a row if this database had the kit before the extension';
 SELECT pg_catalog.pg_extension_config_dump('outbox.kit_move', '');
-INSERT INTO outbox.kit_move SELECT pg_catalog.now() WHERE pg_catalog.to_regnamespace('outbox_kit') IS NOT NULL;
+INSERT INTO outbox.kit_move SELECT pg_catalog.now() WHERE pg_catalog.to_regclass('outbox_kit.source_event') IS NOT NULL;
 
 CREATE FUNCTION outbox.has_removed_events() RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$

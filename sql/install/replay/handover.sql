@@ -5,7 +5,8 @@
 CREATE TABLE outbox.handed_replay (
     batch_id uuid PRIMARY KEY,
     step     text,  -- what its worker does first. plan: it is a request; refuse: only another sidecar can run it
-    reported text   -- the xmin of the job's row as the source has it
+    reported text,  -- the xmin of the job's row as the source has it
+    may_send boolean NOT NULL DEFAULT false  -- the source has had the planned job, and has noted its unfinished events
 );
 COMMENT ON TABLE outbox.handed_replay IS 'the replays that a sidecar has reported to its source, or has taken from it';
 
@@ -58,6 +59,10 @@ BEGIN
         END IF;
         job.has_start := true;
         job.takeover_position := nullif(greatest(job.takeover_position, job.to_position), 0);
+        -- No log knows which aggregates the job has passed on another sidecar, so only the source decides from now on.
+        IF job.passed_at IS NOT NULL THEN
+            job.to_position := 0;
+        END IF;
         job.ranges := ARRAY(SELECT r.generation FROM outbox.ring r);
     END IF;
     job.updated_at := clock_timestamp();
@@ -85,6 +90,14 @@ BEGIN
     END LOOP;
 END $$;
 COMMENT ON FUNCTION outbox.take_over_replays IS 'for the bridge''s worker: goes on with the replays of the source';
+
+-- The kit of 1.8.0 names no encoding, and keeps no replays.
+CREATE FUNCTION outbox.source_lacks_replay(job outbox.replay_job) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT job.source = 'log' AND EXISTS (SELECT FROM outbox.bridge_source b WHERE b.progress ? 'encoding')
+       AND NOT EXISTS (SELECT FROM outbox.handed_replay h WHERE h.batch_id = job.batch_id AND h.may_send)
+$$;
+COMMENT ON FUNCTION outbox.source_lacks_replay IS 'for a replay''s worker: whether it must wait for the next report';
 
 -- A stream may have an event that the source takes for pending, as after a crash, and the replay would pass over it.
 -- During a pause of all events, only a past range waits. Any other replay would grow by all that is enqueued meanwhile.

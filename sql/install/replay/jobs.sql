@@ -43,7 +43,6 @@ CREATE TABLE outbox.replay_job (
     has_end          boolean,                       -- to_position or to_time was given
     lacks_oldest     boolean,                       -- retention had removed events of its range
     passed_at        timestamptz,                   -- the start of the first run that has passed an unpublished event
-    passed_due_at    timestamptz,                   -- no such event can be published earlier
     unsure_from      timestamptz,                   -- a stream may have had one of them since then
     passed_aggregates bytea                         -- a bitmap of their aggregates
 );

@@ -40,7 +40,7 @@ BEGIN
         'aggregate_type', encode(convert_to(job.aggregate_type, 'UTF8'), 'hex'),
         'aggregate_id', encode(convert_to(job.aggregate_id, 'UTF8'), 'hex'),
         'event_type', encode(convert_to(job.event_type, 'UTF8'), 'hex'),
-        'by_aggregate', job.takeover_by_aggregate));
+        'by_aggregate', job.takeover_by_aggregate, 'as_of', CASE job.to_position WHEN 0 THEN job.batch_id END));
 END $$;
 COMMENT ON FUNCTION outbox.takeover_request IS 'what a replay asks the source about the events after a position';
 

@@ -186,10 +186,33 @@ is(join(' ', map { attribute($_, 'type') } $nats->dump('DOUBT')), 'in_doubt',
 
 # ------------------------------------- an event is published after it was passed
 
+$before = on_call('SELECT now()');
 outcome(q{pause('receipt')});
 source_sql($source, 'app', q{
-	SELECT outbox.enqueue('receipt', '1', 'passed', '{}', occurred_at => now() + interval '1 h');
-	SELECT count(outbox.enqueue('order', i::text, 'between', '{}')) FROM generate_series(1, 60) i});
+	SELECT outbox.enqueue('receipt', '1', 'first', '{}');
+	SELECT count(outbox.enqueue('order', i::text, 'among', '{}')) FROM generate_series(1, 1200) i;
+	SELECT outbox.enqueue('receipt', '1', 'second', '{}')});
+wait_until(60, sub { $nats->dump('OUTBOX', 'outbox.order.1200.among') });
+my $slowly = "from_time => '$before', rate => 150";
+my %passer = (
+	ENDED => ask("replay($slowly, to_time => now(), target_stream => 'ENDED', target_prefix => 'ended')"),
+	ASKED => ask("replay($slowly, target_stream => 'ASKED', target_prefix => 'asked')"),
+	BEGUN => start_replay($active, 'postgres', "$slowly, target_stream => 'BEGUN', target_prefix => 'begun'"));
+
+wait_on_call("SELECT done > 1 FROM outbox.replays WHERE batch_id = '$_'") foreach values %passer;
+outcome(q{resume('receipt')});
+wait_finished($source);
+replace_by($second, 'fast');
+my @among = grep { attribute($_, 'type') eq 'among' } $nats->dump('OUTBOX');
+
+is_whole($passer{$_}, $_, \@among, "replay $_ sends no successor of an event that it has passed")
+  foreach sort keys %passer;
+
+$before = on_call('SELECT now()');
+outcome(q{pause('receipt')});
+source_sql($source, 'app', q{
+	SELECT count(outbox.enqueue('order', i::text, 'between', '{}')) FROM generate_series(1, 60) i;
+	SELECT outbox.enqueue('receipt', '1', 'passed', '{}', occurred_at => now() + interval '1 h')});
 wait_until(60, sub { $nats->dump('OUTBOX', 'outbox.order.60.between') });
 source_sql($source, 'owner', q{SELECT outbox.grant_consumer('app')});
 on_call(q{SELECT outbox.hold_queue('OUTBOX', 'totals', role => 'app')});
@@ -197,15 +220,15 @@ my $passing = ask("replay(from_time => '$before', target_stream => 'PASSING', ta
 wait_on_call("SELECT done > 1 FROM outbox.replays WHERE batch_id = '$passing'");
 replace_by($first, 'fast');
 outcome_of($passing);
-like(job($passing, 'note'), qr/successors without them/, 'a successor cannot know what it must leave out, and says so');
 my $rebuild = q{SELECT outbox.rebuild_queue('OUTBOX', 'totals', 'PASSING', 'passing', partial => true)};
-like(($source->psql('shop', $rebuild))[2], qr/successors alone/, 'no queue is rebuilt from that replay');
+like(($source->psql('shop', $rebuild))[2], qr/not published yet/,
+	'no queue is rebuilt from a replay whose successor has passed a paused event from before the hold');
 
 # The successor has read the paused event again, after the hold. The first sidecar may have published it.
 my $again = ask("replay(from_time => '$before', target_stream => 'AGAIN', target_prefix => 'again')");
 outcome_of($again);
 like(($source->psql('shop', $rebuild =~ s/PASSING/AGAIN/r =~ s/passing/again/r))[2], qr/not published yet/,
-	'nor from one that has passed it on the successor');
+	'nor from one that has passed it in the log');
 outcome(q{resume('receipt')});
 wait_finished($source);
 
@@ -249,13 +272,15 @@ like(finding('replay_stopped', $trimmed), qr/^Start a new replay/, 'and health s
 $before = on_call('SELECT now()');
 source_sql($source, 'app', q{
 	SELECT outbox.enqueue('reminder', '1', 'sent', '{}', not_before => now() + interval '1 day');
+	SELECT outbox.enqueue('reminder', '1', 'follows', '{}');
 	SELECT count(outbox.enqueue('order', i::text, 'behind', '{}')) FROM generate_series(1, 60) i});
 wait_until(60, sub { $nats->dump('OUTBOX', 'outbox.order.60.behind') });
+on_call(q{SELECT outbox.hold_queue('OUTBOX', 'later', role => 'app')});
 my $due = ask("replay(from_time => '$before', target_stream => 'DUE', target_prefix => 'due', rate => 20)");
 wait_on_call("SELECT done > 1 FROM outbox.replays WHERE batch_id = '$due'");
 replace_by($third, 'fast');
 outcome_of($due);
-is(($source->psql('shop', $rebuild =~ s/PASSING/DUE/r =~ s/passing/due/r))[2] . job($due, 'note'), '',
-	'an event that is not due cannot have been published meanwhile');
+is(($source->psql('shop', $rebuild =~ s/PASSING/DUE/r =~ s/passing/due/r =~ s/totals/later/r))[2], '',
+	'the stream cannot have had an event that is not due, or its successor');
 
 done_testing();
