@@ -290,7 +290,7 @@ run_limit() {
 # The same, into streams that the caller has prepared.
 time_limit() {
 	cpu=$({ TIMEFORMAT='%U %S'; time "$bench/limit" -s "$NATS_URL" "$@" >"$WORK/limit.out" 2>&3; } 3>&2 2>&1)
-	cpu=$(awk '{ print ($1 + $2) * 1000000 }' <<<"$cpu")
+	cpu=$(awk '{ printf "%d", ($1 + $2) * 1000000 }' <<<"$cpu")
 	line=$(cat "$WORK/limit.out")
 }
 
