@@ -13,7 +13,7 @@
 #   insert       the writers fill Debezium's table, which nobody reads; then also beside libnats alone
 #   nothing      the writers alone, with a function that stores no event
 #
-# The kit's turn ends with its floors, named copy_*: one COPY of its rows into the sidecar, alone and beside libnats.
+# The kit's turn ends with references, named copy_*: one COPY of its rows into the sidecar, alone and beside libnats.
 # A product's database has its name, and its figures are named PRODUCT_FIGURE.
 
 # shellcheck source=bench/sections/bridge.sh
@@ -469,7 +469,7 @@ report_debezium() {
 
 		Debezium $(sed -n 's,.*<debezium.version>\(.*\)\.Final<.*,\1,p' "$DEBEZIUM/pom.xml") runs its own connector, engine and outbox router, with [our sink](README.md#debezium) for JetStream.
 		It is [tuned](debezium/tuned.properties), and warmed with $WARM_UP_EVENTS events. Each product delivered every event once, and each aggregate in order.
-		An event has 256 bytes. No product deletes old events meanwhile. A bold number is the ratio to tuned Debezium.
+		An event has 256 bytes, which our log compresses well. No product deletes old events meanwhile. A bold number is the ratio to tuned Debezium.
 	TEXT
 	if has_row drain; then
 		cat <<-TEXT
@@ -477,7 +477,8 @@ report_debezium() {
 			**A backlog of $BACKLOG events, with each product's usual message.** Ours has the headers of a CloudEvent, and tuned Debezium's has only an id.
 			The CPU time is that of the whole database, and of the JVM or the sidecar. Memory is the peak of the product's
 			private memory, in the database and outside, plus a sidecar's shared memory.
-			The kit's floor is one COPY of the source's rows into a table with the log's indexes. It has no receipts, checks or reports, and no message waits for its row.
+			The COPY puts the source's rows into a table with the log's indexes, without receipts, checks or reports. A sidecar with a log needs at least its CPU time and the extension's.
+			The rows with libnats are no limit for CPU time, because our relay handles acknowledgements more cheaply.
 
 		TEXT
 		drain_table 'debezium messages small defaults extension kit libnats unacked copy copy_libnats copy_unacked'
