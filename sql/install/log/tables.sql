@@ -84,6 +84,7 @@ BEGIN
         EXECUTE pg_catalog.format('CREATE UNIQUE INDEX log_%1$s_position ON outbox.log_%1$s (position)', i);
         -- Being unique, it tells the planner that an id has one row, also before the table has statistics.
         EXECUTE pg_catalog.format('CREATE UNIQUE INDEX log_%1$s_id ON outbox.log_%1$s (event_id)', i);
+        -- outbox-sidecar drops this index, so an update must not count on it.
         EXECUTE pg_catalog.format('CREATE UNIQUE INDEX log_%1$s_event ON outbox.log_%1$s (event_id) WHERE id_given', i);
         EXECUTE pg_catalog.format('CREATE INDEX log_%1$s_created ON outbox.log_%1$s USING brin (created_at)', i);
         -- While a range has a summary, each event changes it. The first has one from the beginning, the others once they are full.
