@@ -238,13 +238,10 @@ sub pause_kit
 	return;
 }
 
-sub finish_adoption
+sub step_2
 {
-	my ($session) = @_;
-
-	finish_session($session);
-	($handover) = map { $_->{M} =~ /has the id (\S+)/ } $session->reports or die 'step 2 names no id';
-	return;
+	$handover = in_source('SELECT gen_random_uuid()');
+	return documented("adopt('outboxevent'") =~ s/NEW_ID/$handover/r;
 }
 
 # This setting of psql lets a transaction go on after an error.
@@ -253,7 +250,7 @@ sub time_out_in_psql
 	my $open = start_session('BEGIN; SELECT change(take_order())');
 
 	finish_session($open);
-	$node->psql($db, "\\set ON_ERROR_ROLLBACK on\n" . documented("adopt('outboxevent'") =~ s/'5s'/'100ms'/r,
+	$node->psql($db, "\\set ON_ERROR_ROLLBACK on\n" . step_2() =~ s/'5s'/'100ms'/r,
 		on_error_stop => 0, stderr => \my $error);
 	continue_session($open, 'COMMIT');
 	like($error . in_source('SELECT pubinsert FROM pg_publication'), qr/lock timeout.*t\z/s,
@@ -274,11 +271,11 @@ sub adopt_among_long_transactions
 	$_->{order} = take_order_in($_->{session}) foreach @late;
 	let_it_write();
 
-	my $adoption = start_session(documented("adopt('outboxevent'"), $role);
+	my $adoption = start_session(step_2(), $role);
 	wait_for_query($node, $db,
 		q{SELECT EXISTS (SELECT FROM pg_locks WHERE relation = 'outboxevent'::regclass AND NOT granted)});
 	continue_session($early{$_}, $_) foreach keys %early;
-	finish_adoption($adoption);
+	finish_session($adoption);
 
 	continue_session($_->{session}, "SELECT change($_->{order}); $_->{end}") foreach @late;
 	let_it_write();
@@ -405,7 +402,7 @@ subtest 'with stopped writers' => sub {
 	$debezium->signal('STOP');
 	let_it_write();
 	stop_writers(@writers);
-	finish_adoption(start_session(documented("adopt('outboxevent'") =~ s/ALTER PUBLICATION.*//r, 'postgres'));
+	in_source(step_2() =~ s/ALTER PUBLICATION.*//r);
 	$debezium->signal('CONT');
 	wait_for_handover();
 	stop_debezium();
@@ -429,6 +426,20 @@ subtest 'with the extension and the default publication of all tables, while Deb
 	drop_slot_and_resume('postgres', 'postgres');
 	stop_writers(@writers);
 	check_stream();
+};
+
+subtest 'with other types of columns' => sub {
+	$node->safe_psql('postgres', 'CREATE DATABASE other');
+	$db = 'other';
+	install_extension();
+	pause_extension();
+	in_source(q{
+		CREATE TABLE outboxevent (id varchar(36), aggregatetype text, aggregateid text, type text, payload bytea);
+		ALTER TABLE outboxevent OWNER TO app;
+		GRANT CREATE ON SCHEMA public TO app;
+		CREATE PUBLICATION dbz_publication FOR TABLE outboxevent});
+	is(($node->psql($db, step_2()))[0], 0, 'step 2 fits them');
+	like(($node->psql($db, documented("adopt('outboxevent'")))[2], qr/uuid: "NEW_ID"/, 'it needs an id of your own');
 };
 
 check_no_crash($node);
