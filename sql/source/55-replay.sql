@@ -86,7 +86,8 @@ LANGUAGE sql STABLE AS $$
     FROM (SELECT (filter->>'from_time')::timestamptz, (filter->>'to_time')::timestamptz,
                  decode(filter->>'aggregate_type', 'hex'), decode(filter->>'aggregate_id', 'hex'),
                  decode(filter->>'event_type', 'hex'),
-                 (SELECT range_agg(q.unfinished) FROM outbox.source_request q
+                 -- The union decompresses the value here, and not for each event.
+                 (SELECT q.unfinished + '{}' FROM outbox.source_request q
                   WHERE q.request_id = (filter->>'as_of')::uuid)
           OFFSET 0) f (from_time, to_time, aggregate_type, aggregate_id, event_type, unfinished),
          (SELECT * FROM outbox.source_runs(after, up_to) WHERE filter->'found_events' IS NULL
@@ -188,21 +189,34 @@ END $$;
 COMMENT ON FUNCTION outbox.source_next_blocks IS
 'part of outbox.source_read(): narrows the positions that a replay has left to those that one call covers';
 
--- It leaves out the events that wait for an operator or for their time, as any replay does.
+-- It leaves out the events that wait for an operator or for their time, as any replay does. Any number of those can
+-- come first, but a large backlog must not be read whole, so it looks at more and more.
 CREATE OR REPLACE FUNCTION outbox.source_has_pending(filter jsonb, requested_at timestamptz) RETURNS boolean
 LANGUAGE plpgsql AS $$
+DECLARE
+    most integer := 10000;
+    numbers bigint[];
 BEGIN
-    RETURN EXISTS (
-        WITH pending AS MATERIALIZED (
-            SELECT e.aggregate_type, e.aggregate_id, e.created_at, e.not_before FROM outbox.source_event e
-            WHERE e.n = ANY (ARRAY(SELECT outbox.pending_positions(10000))))
-        SELECT p.aggregate_type, p.aggregate_id FROM pending p
-        WHERE p.created_at BETWEEN (filter->>'from_time')::timestamptz
-                               AND least((filter->>'to_time')::timestamptz, requested_at)
-          AND (convert_to(p.aggregate_type, 'UTF8') = decode(filter->>'aggregate_type', 'hex')) IS NOT FALSE
-          AND p.aggregate_type NOT IN (SELECT s.aggregate_type FROM outbox.pauses s WHERE s.aggregate_type IS NOT NULL)
-        EXCEPT SELECT p.aggregate_type, p.aggregate_id FROM pending p WHERE p.not_before > clock_timestamp()
-        EXCEPT SELECT d.aggregate_type, d.aggregate_id FROM outbox.dead_letters d WHERE d.state <> 'skipped');
+    LOOP
+        numbers := ARRAY(SELECT outbox.pending_positions(most));
+        PERFORM FROM (
+            SELECT p.aggregate_type, p.aggregate_id
+            FROM (SELECT e.aggregate_type, e.aggregate_id, e.created_at,
+                         bool_or(e.not_before > clock_timestamp())
+                             OVER (PARTITION BY e.aggregate_type, e.aggregate_id ORDER BY e.n) AS waits_for_time
+                  FROM outbox.source_event e WHERE e.n = ANY (numbers)) p
+            WHERE p.waits_for_time IS NOT TRUE
+              AND p.created_at BETWEEN (filter->>'from_time')::timestamptz
+                                   AND least((filter->>'to_time')::timestamptz, requested_at)
+              AND (convert_to(p.aggregate_type, 'UTF8') = decode(filter->>'aggregate_type', 'hex')) IS NOT FALSE
+              AND p.aggregate_type NOT IN (
+                  SELECT s.aggregate_type FROM outbox.pauses s WHERE s.aggregate_type IS NOT NULL)
+            EXCEPT SELECT d.aggregate_type, d.aggregate_id FROM outbox.dead_letters d WHERE d.state <> 'skipped') due;
+        IF FOUND OR cardinality(numbers) < most THEN
+            RETURN FOUND;
+        END IF;
+        most := 4 * most;
+    END LOOP;
 END $$;
 COMMENT ON FUNCTION outbox.source_has_pending IS
 'part of outbox.source_read(): whether a sidecar has yet to publish or to report events of this time';

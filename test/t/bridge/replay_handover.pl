@@ -283,4 +283,23 @@ outcome_of($due);
 is(($source->psql('shop', $rebuild =~ s/PASSING/DUE/r =~ s/passing/due/r =~ s/totals/later/r))[2], '',
 	'the stream cannot have had an event that is not due, or its successor');
 
+# Each of these aggregates has an event that is due, and then one that is not. Many others are not due either.
+source_sql($source, 'app', q{
+	SELECT count(outbox.enqueue('reminder', i::text, 'waits', '{}', not_before => now() + interval '1 day'))
+	FROM generate_series(1, 10000) i});
+wait_for_query($source, 'shop', 'SELECT unread = 0 FROM outbox.source_waiting(20000)');
+$before = on_call('SELECT now()');
+$nats->freeze;
+source_sql($source, 'app', q{
+	SELECT count(outbox.enqueue('order', i::text, 'due', '{}')) FROM generate_series(1, 20) i;
+	SELECT count(outbox.enqueue('order', i::text, 'waits', '{}', not_before => now() + interval '1 day'))
+	FROM generate_series(1, 20) i});
+my $hidden =
+  ask("replay(from_time => '$before', to_time => now(), target_stream => 'HIDDEN', target_prefix => 'hidden')");
+wait_on_call("SELECT last_error IS NOT NULL OR total IS NOT NULL FROM outbox.replays WHERE batch_id = '$hidden'");
+like(job($hidden, 'last_error'), qr/waits until/, 'events that are not due hide none that a replay must wait for');
+$nats->thaw;
+outcome_of($hidden);
+is_whole($hidden, 'HIDDEN', [ $nats->dump('OUTBOX', 'outbox.order.*.due') ], 'and it has those');
+
 done_testing();
