@@ -302,7 +302,7 @@ sub wait_for_handover
 {
 	my ($subject) = $recipe =~ /^3\. .*?`(.*?)`/m or die 'step 3 names no subject';
 
-	wait_until(60, sub { grep { index($_->{payload}, $handover) >= 0 } $nats->dump($STREAM, $subject) },
+	wait_until(60, sub { grep { index($_->{headers}{id}, $handover) >= 0 } $nats->dump($STREAM, $subject) },
 		\&show_debezium_log);
 	unlike(debezium_log(), qr/\bERROR\b/, 'Debezium runs without errors');
 	return;
