@@ -190,10 +190,11 @@ COMMENT ON FUNCTION outbox.source_next_blocks IS
 'part of outbox.source_read(): narrows the positions that a replay has left to those that one call covers';
 
 -- It leaves out the events that wait for an operator or for their time, as any replay does. Any number of those can
--- come first, but a large backlog must not be read whole, so it looks at more and more.
+-- come first, but a large backlog must not be read whole, so it looks at more and more, up to the end of the range.
 CREATE OR REPLACE FUNCTION outbox.source_has_pending(filter jsonb, requested_at timestamptz) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
+    last_time timestamptz := least((filter->>'to_time')::timestamptz, requested_at);
     most integer := 10000;
     numbers bigint[];
 BEGIN
@@ -202,18 +203,20 @@ BEGIN
         PERFORM FROM (
             SELECT p.aggregate_type, p.aggregate_id
             FROM (SELECT e.aggregate_type, e.aggregate_id, e.created_at,
-                         bool_or(e.not_before > clock_timestamp())
+                         bool_or(e.not_before > requested_at)
                              OVER (PARTITION BY e.aggregate_type, e.aggregate_id ORDER BY e.n) AS waits_for_time
                   FROM outbox.source_event e WHERE e.n = ANY (numbers)) p
             WHERE p.waits_for_time IS NOT TRUE
-              AND p.created_at BETWEEN (filter->>'from_time')::timestamptz
-                                   AND least((filter->>'to_time')::timestamptz, requested_at)
+              AND p.created_at BETWEEN (filter->>'from_time')::timestamptz AND last_time
               AND (convert_to(p.aggregate_type, 'UTF8') = decode(filter->>'aggregate_type', 'hex')) IS NOT FALSE
               AND p.aggregate_type NOT IN (
-                  SELECT s.aggregate_type FROM outbox.pauses s WHERE s.aggregate_type IS NOT NULL)
+                  SELECT s.aggregate_type FROM outbox.pauses s WHERE s.aggregate_type IS NOT NULL AND s.subject IS NULL)
             EXCEPT SELECT d.aggregate_type, d.aggregate_id FROM outbox.dead_letters d WHERE d.state <> 'skipped') due;
-        IF FOUND OR cardinality(numbers) < most THEN
-            RETURN FOUND;
+        IF FOUND THEN
+            RETURN true;
+        ELSIF cardinality(numbers) < most
+            OR (SELECT e.created_at FROM outbox.source_event e WHERE e.n = numbers[most]) > last_time THEN
+            RETURN false;
         END IF;
         most := 4 * most;
     END LOOP;

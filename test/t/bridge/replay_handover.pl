@@ -283,11 +283,13 @@ outcome_of($due);
 is(($source->psql('shop', $rebuild =~ s/PASSING/DUE/r =~ s/passing/due/r =~ s/totals/later/r))[2], '',
 	'the stream cannot have had an event that is not due, or its successor');
 
-# Each of these aggregates has an event that is due, and then one that is not. Many others are not due either.
+# Each of these aggregates has an event that is due, and then one that is not. Many others are not due either,
+# and other subjects of their type are paused.
 source_sql($source, 'app', q{
 	SELECT count(outbox.enqueue('reminder', i::text, 'waits', '{}', not_before => now() + interval '1 day'))
 	FROM generate_series(1, 10000) i});
 wait_for_query($source, 'shop', 'SELECT unread = 0 FROM outbox.source_waiting(20000)');
+outcome(q{pause('order', 'outbox.order.*.audited')});
 $before = on_call('SELECT now()');
 $nats->freeze;
 source_sql($source, 'app', q{
@@ -297,9 +299,22 @@ source_sql($source, 'app', q{
 my $hidden =
   ask("replay(from_time => '$before', to_time => now(), target_stream => 'HIDDEN', target_prefix => 'hidden')");
 wait_on_call("SELECT last_error IS NOT NULL OR total IS NOT NULL FROM outbox.replays WHERE batch_id = '$hidden'");
-like(job($hidden, 'last_error'), qr/waits until/, 'events that are not due hide none that a replay must wait for');
+like(job($hidden, 'last_error'), qr/waits until/, 'events that wait hide none that a replay must wait for');
 $nats->thaw;
 outcome_of($hidden);
 is_whole($hidden, 'HIDDEN', [ $nats->dump('OUTBOX', 'outbox.order.*.due') ], 'and it has those');
+
+# This event comes due after the request, and cannot be published.
+$active->stop;
+undef $active;
+$before = on_call('SELECT now()');
+my $soon = (split /\n/, $source->safe_psql('shop', qq{
+	BEGIN;
+	SELECT outbox.enqueue('order', 'soon', 'audited', '{}', not_before => clock_timestamp() + interval '3 s');
+	SELECT * FROM outbox.replay(from_time => '$before', target_stream => 'SOON', target_prefix => 'soon');
+	SELECT pg_sleep(3);
+	COMMIT}))[1] =~ s/\|.*//r;
+replace_by($third);
+like(outcome_of($soon), qr/^done/, 'a replay does not wait for an event that was not due at the request');
 
 done_testing();
