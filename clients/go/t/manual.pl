@@ -67,7 +67,7 @@ sub write_source
 {
 	my ($file, $code) = @_;
 	my %path_of = (
-		(map { $_ => $_ } qw(context errors os testing time)), http => 'net/http',
+		(map { $_ => $_ } qw(context errors os time)), http => 'net/http',
 		pgx => 'github.com/jackc/pgx/v5', pgxpool => 'github.com/jackc/pgx/v5/pgxpool',
 		outbox => 'pgoutbox.invalid/outbox/v2', map { $_ => "pgoutbox.invalid/outbox/v2/$_" } qw(outboxpgx outboxtest));
 	my @imports = map { qq{import "$path_of{$_}"\n} } grep { $code =~ /\b$_\.[A-Z]/ } sort keys %path_of;
@@ -82,7 +82,7 @@ sub check_fragments
 	my $number = 0;
 	my $parameters = 'ctx context.Context, pool *pgxpool.Pool, tx pgx.Tx, billing *outbox.Queue[pgx.Tx]';
 
-	write_source('main_test.go', $test);
+	append_to_file("$project/main_test.go", $test);
 	write_source('block' . ++$number . '.go',
 		"func _($parameters) (err error) {\n$_\nreturn\n}")
 	  foreach grep { $_ ne $test } @fragments;
