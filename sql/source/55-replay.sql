@@ -212,14 +212,11 @@ BEGIN
               AND p.aggregate_type NOT IN (
                   SELECT s.aggregate_type FROM outbox.pauses s WHERE s.aggregate_type IS NOT NULL AND s.subject IS NULL)
             EXCEPT SELECT d.aggregate_type, d.aggregate_id FROM outbox.dead_letters d WHERE d.state <> 'skipped') due;
-        IF FOUND THEN
-            RETURN true;
-        ELSIF cardinality(numbers) < most
-            OR (SELECT e.created_at FROM outbox.source_event e WHERE e.n = numbers[most]) > last_time THEN
-            RETURN false;
-        END IF;
+        EXIT WHEN FOUND OR cardinality(numbers) < most
+            OR (SELECT e.created_at FROM outbox.source_event e WHERE e.n = numbers[most]) > last_time;
         most := 4 * most;
     END LOOP;
+    RETURN FOUND;
 END $$;
 COMMENT ON FUNCTION outbox.source_has_pending IS
 'part of outbox.source_read(): whether a sidecar has yet to publish or to report events of this time';
