@@ -49,7 +49,7 @@ enum
 	"(SELECT n::bigint FROM pg_catalog.pg_class c, greatest(c.reltuples, pg_catalog.pg_stat_get_live_tuples(c.oid)) n" \
 	" WHERE c.oid = pg_catalog.to_regclass('outbox.queued_message') AND n > 20000)"
 
-/* Without fresh statistics, the planner would read all messages of the queues to find the few that have failed. */
+/* Without fresh statistics, the planner would read all messages of the queues to find the oldest or the failed ones. */
 #define TOP_BY_INDEX "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off;"
 
 /* ------------------------------------------------------------------- options */

@@ -28,7 +28,8 @@ const char top_setup_query[] =
 #define UNHANDLED \
 	"coalesce(" TOP_MANY_QUEUED " + (SELECT coalesce(sum(pending + held), 0) FROM outbox.subscriptions)," \
 	" " COUNTED_UNHANDLED ")"
-#define HEALTH "SELECT verdict, reason, detail, remedy FROM outbox.health();"
+#define ANY_PLAN "SET LOCAL enable_seqscan TO DEFAULT; SET LOCAL enable_bitmapscan TO DEFAULT;"
+#define HEALTH ANY_PLAN "SELECT verdict, reason, detail, remedy FROM outbox.health();"
 #define NOTHING "SELECT WHERE false;"
 #define RELAY_FIGURES \
 	"SELECT sum(backlog), extract(epoch FROM max(oldest_pending_age)), sum(in_flight)," \
@@ -197,15 +198,14 @@ figures_query(const TopServer *server)
 char *
 top_refresh_query(const TopServer *server, TopViewId view, const char *filter)
 {
-	static const char any_plan[] = "SET LOCAL enable_seqscan TO DEFAULT; SET LOCAL enable_bitmapscan TO DEFAULT;";
 	char	   *counts = server->has_parked ? top_with_messages(server, counts_query) : strdup(NOTHING);
 	char	   *rows = rows_query(server, view, filter);
 	char	   *text;
 
 	if (counts == NULL || rows == NULL ||
-		asprintf(&text, "%s%s" TOP_BY_INDEX "%s%s%s", figures_query(server),
+		asprintf(&text, TOP_BY_INDEX "%s%s" TOP_BY_INDEX "%s%s%s", figures_query(server),
 				 server->has_bridge_status ? bridge_query : NOTHING, counts,
-				 top_views[view].reads_messages ? "" : any_plan, rows) < 0)
+				 top_views[view].reads_messages ? "" : ANY_PLAN, rows) < 0)
 		text = NULL;
 	free(counts);
 	free(rows);
