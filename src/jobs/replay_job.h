@@ -99,6 +99,6 @@ extern OutboxReplayWord outbox_replay_plan(OutboxReplayJob *job);
 extern OutboxReplayWord outbox_replay_tell(const OutboxReplayJob *job, const OutboxReplayFigures *figures);
 extern void outbox_replay_finish(const OutboxReplayJob *job, const OutboxReplayFigures *figures, const char *state);
 extern int64 outbox_replay_count(const OutboxReplayJob *job);
-extern void outbox_replay_read_job(HeapTupleHeader row, OutboxReplayJob *job);
+extern void outbox_replay_read_job(const char *function, HeapTupleHeader row, OutboxReplayJob *job);
 
 #endif /* OUTBOX_REPLAY_JOB_H */

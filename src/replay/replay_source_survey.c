@@ -12,7 +12,6 @@
 #include "executor/spi.h"
 #include "fmgr.h"
 #include "funcapi.h"
-#include "miscadmin.h"
 #include "utils/builtins.h"
 
 #include "log/text.h"
@@ -73,12 +72,8 @@ read_parts(FunctionCallInfo fcinfo, const Question *question)
 	OutboxReplayJob job;
 
 	outbox_shmem_require();
-	if (!superuser())
-		ereport(ERROR,
-				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
-				 errmsg("%s is a part of outbox.replay(), and for superusers only", question->function)));
+	outbox_replay_read_job(question->function, PG_GETARG_HEAPTUPLEHEADER(0), &job);
 	InitMaterializedSRF(fcinfo, 0);
-	outbox_replay_read_job(PG_GETARG_HEAPTUPLEHEADER(0), &job);
 	PG_TRY();
 	{
 		for (int64 reached = 0; reached < job.takeover_position;)

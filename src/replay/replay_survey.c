@@ -9,7 +9,6 @@
 #include "fmgr.h"
 #include "funcapi.h"
 #include "mb/pg_wchar.h"
-#include "miscadmin.h"
 #include "utils/builtins.h"
 
 #include "history/replay_filter.h"
@@ -213,7 +212,7 @@ survey_outside(ReturnSetInfo *result, const OutboxReplayJob *job)
 	PG_END_TRY();
 }
 
-/* outbox.replay_survey(job outbox.replay_job): a row for all events, then one for each type. What a job names is read with the server's rights. */
+/* outbox.replay_survey(job outbox.replay_job): a row for all events, then one for each type. */
 Datum
 outbox_replay_survey(PG_FUNCTION_ARGS)
 {
@@ -221,12 +220,8 @@ outbox_replay_survey(PG_FUNCTION_ARGS)
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
 	OutboxReplayJob job;
 
-	if (!superuser())
-		ereport(ERROR,
-				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
-				 errmsg("outbox.replay_survey() is a part of outbox.replay(), and for superusers only")));
+	outbox_replay_read_job("outbox.replay_survey()", row, &job);
 	InitMaterializedSRF(fcinfo, 0);
-	outbox_replay_read_job(row, &job);
 	outbox_spi_connect();
 	if (outbox_replay_is_outside(&job))
 		survey_outside(result, &job);
@@ -244,11 +239,7 @@ outbox_open_archive(PG_FUNCTION_ARGS)
 	OutboxEnvelope envelope;
 	OutboxReplaySource *source;
 
-	if (!superuser())
-		ereport(ERROR,
-				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
-				 errmsg("outbox.open_archive() is a part of outbox.replay(), and for superusers only")));
-	outbox_replay_read_job(PG_GETARG_HEAPTUPLEHEADER(0), &job);
+	outbox_replay_read_job("outbox.open_archive()", PG_GETARG_HEAPTUPLEHEADER(0), &job);
 	outbox_spi_connect();
 	if (outbox_replay_is_outside(&job))
 	{
