@@ -12,20 +12,6 @@
 #include "mb/pg_wchar.h"
 #include "miscadmin.h"
 
-/* Runs a statement on the subscription's id, in a transaction of its own. */
-static void
-change_claim(const Consumer *consumer, SPIPlanPtr *plan, const char *query)
-{
-	MemoryContext context = CurrentMemoryContext;
-	Oid type = INT4OID;
-	Datum value = Int32GetDatum(consumer->id);
-
-	outbox_consumer_begin(consumer, true);
-	outbox_consumer_run_own(plan, query, 1, &type, &value);
-	outbox_consumer_commit();
-	MemoryContextSwitchTo(context);
-}
-
 /* Reads what outbox.unsubscribe() has recorded of a queue's consumer. A source sends that with the position. */
 static void
 load_left_consumer(const Consumer *consumer, BrokerConsumeConfig *config)
@@ -92,7 +78,7 @@ outbox_consumer_claim_wait(Consumer *consumer, const BrokerConsumeStatus *status
 
 	if (status->seen_in_use && !consumer->has_claim)
 	{
-		change_claim(consumer, &plan, "INSERT INTO outbox.subscription_claim VALUES ($1, false) ON CONFLICT DO NOTHING");
+		outbox_consumer_run_alone(consumer, true, &plan, "INSERT INTO outbox.subscription_claim VALUES ($1, false) ON CONFLICT DO NOTHING");
 		consumer->has_claim = true;
 	}
 	if (strncmp(consumer->self->last_error, status->waits_because, sizeof(consumer->self->last_error) - MAX_MULTIBYTE_CHAR_LEN) != 0)
@@ -109,6 +95,6 @@ outbox_consumer_claim_end(Consumer *consumer)
 	static SPIPlanPtr plan = NULL;
 
 	if (consumer->has_claim)
-		change_claim(consumer, &plan, "DELETE FROM outbox.subscription_claim c WHERE c.subscription = $1");
+		outbox_consumer_run_alone(consumer, true, &plan, "DELETE FROM outbox.subscription_claim c WHERE c.subscription = $1");
 	consumer->has_claim = false;
 }

@@ -228,20 +228,12 @@ static void
 end_history(Consumer *consumer)
 {
 	static SPIPlanPtr plan = NULL;
-	MemoryContext context = CurrentMemoryContext;
-	Oid type = INT4OID;
-	Datum value = Int32GetDatum(consumer->id);
 
 	consumer->retry_at = outbox_clock_now() + END_HISTORY_US;
 	if (consumer->kind == OUTBOX_FILLS_SOURCE)
-	{
 		outbox_consumer_source_end_history(consumer);
-		return;
-	}
-	outbox_consumer_begin(consumer, false);
-	outbox_consumer_run_own(&plan, "SELECT outbox.end_history($1)", 1, &type, &value);
-	outbox_consumer_commit();
-	MemoryContextSwitchTo(context);
+	else
+		outbox_consumer_run_alone(consumer, false, &plan, "SELECT outbox.end_history($1)");
 }
 
 int64

@@ -149,6 +149,19 @@ outbox_consumer_run_own(SPIPlanPtr *plan, const char *query, int count, Oid *typ
 	outbox_role_restore(&saved);
 }
 
+void
+outbox_consumer_run_alone(const Consumer *consumer, bool locks, SPIPlanPtr *plan, const char *query)
+{
+	MemoryContext context = CurrentMemoryContext;
+	Oid type = INT4OID;
+	Datum value = Int32GetDatum(consumer->id);
+
+	outbox_consumer_begin(consumer, locks);
+	outbox_consumer_run_own(plan, query, 1, &type, &value);
+	outbox_consumer_commit();
+	MemoryContextSwitchTo(context);
+}
+
 /* A copy in TopMemoryContext. */
 static char *
 text_column(int number)

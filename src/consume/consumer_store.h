@@ -68,6 +68,9 @@ extern void outbox_consumer_commit_notification(void);
 /* A statement as the superuser; its plan is made at the first use and kept. The rows are in SPI_tuptable. */
 extern void outbox_consumer_run_own(SPIPlanPtr *plan, const char *query, int count, Oid *types, Datum *values);
 
+/* Does the same in a transaction of its own, with the subscription's id as $1. locks is that of outbox_consumer_begin(). */
+extern void outbox_consumer_run_alone(const Consumer *consumer, bool locks, SPIPlanPtr *plan, const char *query);
+
 /* Reads a result of outbox.rebuild_stage(), which may be NULL. */
 extern ConsumerStage outbox_consumer_stage(const char *name);
 
