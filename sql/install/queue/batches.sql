@@ -1,6 +1,6 @@
 -- ------------------------------------------------- what batch handlers call
 -- A batch has a run of each of its aggregates: the first message, and later ones without a gap. order.sql explains how
--- these are leased. The kit borrows all but the two calls in C.
+-- these are leased. The kit borrows these functions.
 -- Rows are found by subqueries, because a plan for "= ANY" or a join that was made on an empty table reads the queue.
 
 -- The caller has just leased the first messages. The later ones count an attempt too, so after a crash they come alone.

@@ -1,5 +1,5 @@
 -- ------------------------------------------ the failing messages of queues
--- The kit borrows the views and the functions in PL/pgSQL.
+-- The kit borrows these views and functions.
 
 -- It begins with the columns of outbox.parked_messages, so that one query can read both.
 CREATE VIEW outbox.failing_messages AS

@@ -1,5 +1,5 @@
 -- ------------------------------------------------- history, and then live
--- src/consume/README.md explains the stages. The kit borrows all but the functions from outbox.has_removed_events() on.
+-- src/consume/README.md explains the stages. The kit borrows all but has_removed_events() and recorded_replay().
 
 CREATE FUNCTION outbox.rebuild_stage(s outbox.subscription) RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$

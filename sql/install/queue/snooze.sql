@@ -1,7 +1,7 @@
 -- ------------------------------------------------------------------ snoozing
 -- A snoozed message has no last_error, and its failed_at is -infinity. So the index of failed messages finds it for
 -- outbox.failing_messages, and a search for failures in that index never reads it.
--- The kit borrows all but the call in C.
+-- The kit borrows these functions.
 
 CREATE FUNCTION outbox.snoozed_error() RETURNS text LANGUAGE sql IMMUTABLE
 RETURN 'the message was parked while its handler had snoozed it';
