@@ -2323,6 +2323,17 @@ BEGIN
 EXCEPTION WHEN data_exception OR program_limit_exceeded OR statement_too_complex THEN
     RETURN NULL;
 END $$;
+CREATE OR REPLACE VIEW outbox.rule_triggers AS
+SELECT t.oid, t.tgrelid::pg_catalog.regclass AS target, f.kind,
+       CASE WHEN pg_catalog.encode(t.tgargs, 'escape') ~ E'^[0-9]{1,18}\\\\000'
+            THEN pg_catalog.split_part(pg_catalog.encode(t.tgargs, 'escape'), E'\\', 1)::bigint END AS id,
+       t.tgtype & 1 = 1 AS for_each_row,
+       CASE WHEN t.tgnargs = 2 AND t.tgtype & 32 = 32 THEN t.tgargs END AS arguments
+FROM pg_catalog.pg_trigger t
+JOIN (VALUES ('outbox.capture_row'::pg_catalog.regproc, 'capture'), ('outbox.capture_cross', 'capture'),
+             ('outbox.capture_truncate', 'capture'), ('outbox.guard_row', 'guard'), ('outbox.guard_truncate', 'guard'))
+     f (function, kind) ON f.function = t.tgfoid
+WHERE t.tgparentid = 0 AND NOT t.tgisinternal;
 COMMENT ON COLUMN outbox.rule_triggers.oid IS 'the trigger''s OID';
 COMMENT ON COLUMN outbox.rule_triggers.target IS 'the table that has the trigger';
 COMMENT ON COLUMN outbox.rule_triggers.kind IS 'capture or guard';
@@ -2335,6 +2346,17 @@ COMMENT ON COLUMN outbox.rules.target IS 'the captured or guarded table';
 COMMENT ON COLUMN outbox.rules.name IS 'its name';
 COMMENT ON COLUMN outbox.rules.definition IS 'what outbox.capture() or outbox.guard() was told';
 COMMENT ON COLUMN outbox.rules.carrier IS 'the trigger that has the definition; null if it is still in a table';
+CREATE OR REPLACE FUNCTION outbox.rule_tables(target regclass)
+RETURNS SETOF regclass LANGUAGE sql STABLE PARALLEL SAFE SET search_path = pg_catalog, pg_temp
+AS $$
+    WITH RECURSIVE tree (relid) AS (
+        SELECT $1::oid
+        UNION
+        SELECT unnest(ARRAY(SELECT i.inhrelid FROM pg_inherits i
+                            WHERE i.inhparent = t.relid AND NOT i.inhdetachpending))
+        FROM tree t WHERE (SELECT c.relkind = 'p' FROM pg_class c WHERE c.oid = t.relid))
+    SELECT relid::regclass FROM tree
+$$;
 CREATE OR REPLACE FUNCTION outbox.rule_carry(target regclass)
 RETURNS void LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -2353,6 +2375,38 @@ BEGIN
         EXECUTE format('DELETE FROM outbox.%I WHERE id = $1', waiting.kind || '_settings') USING waiting.id;
         PERFORM outbox.rule_write(waiting.trigger, waiting.id, waiting.definition);
     END LOOP;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.rule_complete()
+RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE
+    wanted record;
+    made   bigint := 0;
+    -- Any other table has its only TRUNCATE trigger, or no definition. Reading all definitions would be slow.
+    tables regclass[] := ARRAY(
+        SELECT p.partrelid FROM pg_partitioned_table p
+        UNION SELECT s.target FROM outbox.capture_settings s UNION SELECT s.target FROM outbox.guard_settings s);
+BEGIN
+    -- The planner cannot turn these subqueries into joins, which would scan the catalogs.
+    FOR wanted IN
+        SELECT t.relid, r.kind, r.id, r.definition, outbox.rule_trigger_prefix(r.kind, r.id) || 'truncate' AS tgname
+        FROM outbox.rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid)
+        WHERE r.target = ANY (tables)
+          AND (SELECT c.relkind IN ('r', 'p') AND c.relpersistence <> 't' FROM pg_class c WHERE c.oid = t.relid)
+          AND NOT EXISTS (SELECT FROM outbox.rule_triggers g
+                          WHERE g.target = t.relid AND g.kind = r.kind AND g.id = r.id AND NOT g.for_each_row OFFSET 0)
+    LOOP
+        CONTINUE WHEN EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = wanted.relid AND g.tgname = wanted.tgname);
+        EXECUTE format('CREATE TRIGGER %I %s TRUNCATE ON %s FOR EACH STATEMENT EXECUTE FUNCTION outbox.%I(%L)',
+                       wanted.tgname,
+                       CASE WHEN wanted.kind = 'guard' OR wanted.definition ? 'truncate_event' THEN 'AFTER'
+                            ELSE 'BEFORE' END,
+                       wanted.relid, wanted.kind || '_truncate', wanted.id);
+        IF wanted.definition @> '{"replicated": true}' THEN
+            EXECUTE format('ALTER TABLE ONLY %s ENABLE ALWAYS TRIGGER %I', wanted.relid, wanted.tgname);
+        END IF;
+        made := made + 1;
+    END LOOP;
+    RETURN made;
 END $$;
 CREATE OR REPLACE FUNCTION outbox.rule_save_for(caller oid, kind text, target regclass, name text, settings jsonb)
 RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -2418,7 +2472,7 @@ BEGIN
     END IF;
     LOOP
         rule_id := greatest(rule_id + 1, outbox.unused_id(kind || '_settings'));
-        EXIT WHEN NOT EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.id = rule_id);
+        EXIT WHEN array_position(ARRAY(SELECT t.id FROM outbox.rule_triggers t WHERE t.kind = $2), rule_id) IS NULL;
     END LOOP;
 
     -- It goes by way of the table, as a restored definition does, until its TRUNCATE trigger exists.
@@ -2482,6 +2536,33 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.check_default_type(regclass) IS
 'fails if a table is about to get its name as its aggregate type, and another table is captured with that type';
+CREATE OR REPLACE FUNCTION outbox.shared_type_notice(target regclass, aggregate_type text)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    member bytea := convert_to(btrim(jsonb_build_object('aggregate_type', aggregate_type)::text, '{}'),
+                               getdatabaseencoding());
+    other  regclass;
+BEGIN
+    WITH inheritance AS NOT MATERIALIZED (
+        SELECT i.inhrelid AS child, i.inhparent AS parent FROM pg_inherits i
+        WHERE NOT (SELECT c.relispartition FROM pg_class c WHERE c.oid = i.inhrelid)
+    ), candidate (oid) AS (
+        SELECT c.oid FROM pg_class c JOIN pg_class own ON own.relname = c.relname WHERE own.oid = target
+        UNION
+        SELECT i.child FROM inheritance i WHERE i.parent = target
+        UNION
+        SELECT unnest(ARRAY[i.parent, i.child]) FROM inheritance i JOIN inheritance own USING (parent)
+        WHERE own.child = target
+    )
+    SELECT min(t.tgrelid) INTO other FROM pg_trigger t
+    WHERE t.tgrelid = ANY (ARRAY(SELECT c.oid FROM candidate c WHERE c.oid <> target))
+      AND t.tgname ~ '^outbox_capture_[0-9]+_truncate$' AND position(member IN t.tgargs) > 0;
+    IF other IS NOT NULL THEN
+        RAISE NOTICE 'tables % and % have the same aggregate type "%"', target, other, aggregate_type USING
+            DETAIL = 'Events do not name their table, so rows with the same aggregate id are one aggregate.',
+            HINT = 'If both tables can have the same id, capture each with its own aggregate_type.';
+    END IF;
+END $$;
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'shared_type_notice', NULL, '1.6.0');
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'check_default_type', NULL, '2.0.0');
 
@@ -2744,7 +2825,7 @@ SELECT 'producer', 'EXECUTE',
 -- ---- sql/install/capture/health.sql
 
 CREATE OR REPLACE FUNCTION outbox.lint_rules(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
-RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 #variable_conflict use_column
 DECLARE
     again CONSTANT text := 'Call outbox.%1$s() again, keeping the arguments that outbox.%1$ss shows.';
@@ -2916,7 +2997,8 @@ CALL outbox.declare_reason('capture_outdated', 'warning', found_by => 'outbox.ta
 -- ---- sql/install/capture/drops.sql
 
 CREATE FUNCTION outbox.refuse_drop()
-RETURNS event_trigger LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+RETURNS event_trigger LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET jit = off AS $$
 DECLARE
     triggers oid[];
     dropped  record;

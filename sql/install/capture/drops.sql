@@ -3,8 +3,10 @@
 
 -- The triggers are gone when this runs. Because it is STABLE, it sees the catalog as it was when the command began.
 -- A partition's triggers are clones, which the views leave out. A copy on another table keeps the events going.
+-- With custom plans, each trigger of each dropped partition could cost the planning of these queries.
 CREATE FUNCTION outbox.refuse_drop()
-RETURNS event_trigger LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+RETURNS event_trigger LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET jit = off AS $$
 DECLARE
     triggers oid[];
     dropped  record;

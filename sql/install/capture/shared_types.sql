@@ -41,10 +41,9 @@ DECLARE
                                getdatabaseencoding());
     other  regclass;
 BEGIN
-    WITH inheritance AS (
-        SELECT i.inhrelid AS child, i.inhparent AS parent
-        FROM pg_inherits i JOIN pg_class c ON c.oid = i.inhrelid
-        WHERE NOT c.relispartition
+    WITH inheritance AS NOT MATERIALIZED (
+        SELECT i.inhrelid AS child, i.inhparent AS parent FROM pg_inherits i
+        WHERE NOT (SELECT c.relispartition FROM pg_class c WHERE c.oid = i.inhrelid)
     ), candidate (oid) AS (
         SELECT c.oid FROM pg_class c JOIN pg_class own ON own.relname = c.relname WHERE own.oid = target
         UNION
@@ -53,9 +52,9 @@ BEGIN
         SELECT unnest(ARRAY[i.parent, i.child]) FROM inheritance i JOIN inheritance own USING (parent)
         WHERE own.child = target
     )
-    SELECT min(t.tgrelid) INTO other
-    FROM candidate c JOIN pg_trigger t ON t.tgrelid = c.oid
-    WHERE c.oid <> target AND t.tgname ~ '^outbox_capture_[0-9]+_truncate$' AND position(member IN t.tgargs) > 0;
+    SELECT min(t.tgrelid) INTO other FROM pg_trigger t
+    WHERE t.tgrelid = ANY (ARRAY(SELECT c.oid FROM candidate c WHERE c.oid <> target))
+      AND t.tgname ~ '^outbox_capture_[0-9]+_truncate$' AND position(member IN t.tgargs) > 0;
     IF other IS NOT NULL THEN
         RAISE NOTICE 'tables % and % have the same aggregate type "%"', target, other, aggregate_type USING
             DETAIL = 'Events do not name their table, so rows with the same aggregate id are one aggregate.',

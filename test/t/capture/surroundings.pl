@@ -1,5 +1,5 @@
 # What surrounds a captured write: functions and temporary objects that other roles have planted, the database's
-# currency, migrations, and the memory of a large statement.
+# currency, migrations, the memory of a large statement, and large catalogs.
 
 use strict;
 use warnings;
@@ -190,6 +190,47 @@ EXECUTE add;
 SELECT coalesce(payload_text, payload::text) FROM outbox.events WHERE aggregate_type = 'prices';
 SQL
 }
+
+# ---------------------------------------------------------- large catalogs
+
+$node->safe_psql('postgres', 'CREATE DATABASE tenants');
+use_node($node, 'tenants');
+sql(<<'SQL');
+CREATE EXTENSION outbox;
+CREATE TABLE visits (id int PRIMARY KEY) PARTITION BY LIST (id);
+SELECT format('CREATE TABLE visits_%1$s PARTITION OF visits FOR VALUES IN (%1$s)', i)
+FROM generate_series(1, 100) i \gexec
+SELECT format('CREATE TABLE t%s (id int PRIMARY KEY, parent int REFERENCES t1)', i)
+FROM generate_series(1, 500) i \gexec
+SELECT outbox.capture('t' || i) FROM generate_series(1, 30) i;
+ANALYZE;
+SQL
+
+# Returns the rows that a call reads from a catalog, as a multiple of the catalog's size.
+sub passes_over
+{
+	my ($catalog, $query) = @_;
+	my $read = "(SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_sys_tables WHERE relname = '$catalog')";
+	my ($before, $after) = split(/\n/, sql("BEGIN; SELECT $read; DO \$\$BEGIN PERFORM $query; END\$\$; SELECT $read"));
+
+	return ($after - $before) / sql("SELECT count(*) FROM $catalog");
+}
+
+sub plans_of
+{
+	my ($command) = @_;
+	my $log = messages("\\c tenants\nSET log_planner_stats = on; SET client_min_messages = log; BEGIN; $command");
+
+	return scalar(() = $log =~ /PLANNER STATISTICS/g);
+}
+
+cmp_ok(passes_over('pg_class', q{outbox.capture('t500')}), '<', 1, 'capture() does not read all relations');
+cmp_ok(passes_over('pg_trigger', q{outbox.capture('t500')}), '<', 3,
+	'... and all triggers only for a free id and a free aggregate type');
+sql(q{SELECT outbox.capture('visits'); ANALYZE});
+cmp_ok(passes_over('pg_class', 'outbox.health()'), '<', 15, 'health() does not read all relations for each capture');
+is(plans_of('DROP TABLE ' . join(', ', map { "visits_$_" } 1 .. 20)), plans_of('DROP TABLE visits_1'),
+	'the check of a DROP TABLE is planned once for all its partitions');
 
 check_no_crash($node);
 done_testing();
