@@ -1978,6 +1978,11 @@ END $$;
 -- ---- sql/install/replay/replay.sql
 
 CALL outbox.fix_settings('outbox.replay_query');
+CREATE OR REPLACE FUNCTION outbox.replay_survey(
+    job outbox.replay_job,
+    OUT event_type text, OUT events bigint, OUT bytes bigint, OUT first_position bigint, OUT last_position bigint,
+    OUT first_time timestamptz, OUT last_time timestamptz)
+RETURNS SETOF record LANGUAGE c VOLATILE STRICT SET jit = off AS 'MODULE_PATHNAME', 'outbox_replay_survey';
 CREATE FUNCTION outbox.check_replay_texts(VARIADIC texts text[]) RETURNS void
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

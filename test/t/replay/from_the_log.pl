@@ -158,6 +158,8 @@ my $from_query = start_replay($node, $db, "query => 'SELECT * FROM public.copy',
 ok(wait_replay($node, $db, $from_query, 'done'), 'from a query');
 is_deeply([ replay_problems($nats, 'QUERY', $from_query, \@original, prefix => 'query.') ], [], 'all of it');
 is(dry("query => 'SELECT * FROM public.copy', event_type => 'order.paid'"), "*|133\norder.paid|133", 'filters hold for it, too');
+is(dry(q{query => $$SELECT * FROM public.copy WHERE current_setting('jit') = 'off'$$, event_type => 'order.paid'}),
+	"*|133\norder.paid|133", 'a dry run counts without JIT');
 
 my $twice = start_replay($node, $db, "query => 'SELECT * FROM public.copy UNION ALL SELECT * FROM public.copy', target_prefix => 'query', target_stream => 'QUERY'");
 ok(wait_replay($node, $db, $twice, 'stopped'), 'a query with the same position twice');
