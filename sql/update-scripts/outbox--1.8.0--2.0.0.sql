@@ -6195,7 +6195,7 @@ BEGIN
             ORDER BY array_position(j.causes, c.reason), c.detail
             LIMIT 1
         ) cause ON true
-        -- A source shows only its sidecar's first finding, and a blocked aggregate must not hide an outage there.
+        -- A blocked aggregate must not hide an outage from whoever reads only the first finding.
         ORDER BY j.verdict, j.reason = 'aggregates_blocked', j.reason, j.detail;
 END $$;
 
