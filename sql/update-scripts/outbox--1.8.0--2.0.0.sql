@@ -3026,7 +3026,10 @@ BEGIN
     FOR dropped IN
         SELECT d.objid, format('%I.%I', d.address_names[1], d.address_names[2]) AS table_name
         FROM pg_event_trigger_dropped_objects() d
-        WHERE d.object_type = 'trigger' AND NOT d.is_temporary AND d.address_names[3] ~ '^outbox_(capture_|adopted$)'
+        WHERE d.object_type = 'trigger' AND NOT d.is_temporary
+          -- A capture's trigger can be renamed. But if it was made while the command waited, only its name is known.
+          AND (d.address_names[3] ~ '^outbox_(capture_|adopted$)'
+               OR EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.oid = d.objid AND t.kind = 'capture' OFFSET 0))
     LOOP
         IF NOT EXISTS (SELECT FROM pg_trigger t WHERE t.oid = dropped.objid) THEN
             RAISE serialization_failure USING

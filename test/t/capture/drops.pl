@@ -20,6 +20,9 @@ my $CREATE = qq{CREATE TABLE app."T" $COLUMNS};
 my $PARTITIONED = qq{$CREATE PARTITION BY LIST (id); CREATE TABLE app.first PARTITION OF app."T" FOR VALUES IN (0);
 	CREATE TABLE app.rest PARTITION OF app."T" DEFAULT};
 my $RENAME = qq{ALTER TABLE app."T" RENAME TO former; $CREATE};
+my $RENAME_TRIGGERS = q{SELECT format('ALTER TRIGGER %I ON app."T" RENAME TO %I', tgname, 'x' || tgname)
+	FROM pg_trigger WHERE tgrelid = 'app."T"'::regclass \gexec
+	SELECT};
 my $DUMP_SETTINGS = 'SET check_function_bodies = off; SET row_security = off';
 my $REFUSED = qr/ERROR: +2BP01:/;
 
@@ -71,6 +74,7 @@ sub check_refusals
 	foreach my $case (
 		[ 'drop and create', $CREATE, 'SELECT', "$DROP; $CREATE" ],
 		[ 'swap and drop', $CREATE, $RENAME, 'DROP TABLE app.former' ],
+		$ending eq 'uncapture' ? [ 'drop with renamed triggers', $CREATE, $RENAME_TRIGGERS, "$DROP; $CREATE" ] : (),
 		[ 'drop a partitioned table', $PARTITIONED, 'SELECT', "$DROP; $CREATE" ])
 	{
 		my ($name, $create, $before, $drop) = @$case;
