@@ -202,13 +202,15 @@ BEGIN
         numbers := ARRAY(SELECT outbox.pending_positions(most));
         PERFORM FROM (
             SELECT p.aggregate_type, p.aggregate_id
-            FROM (SELECT e.aggregate_type, e.aggregate_id, e.created_at,
+            FROM (SELECT e.aggregate_type, e.aggregate_id, e.event_type, e.created_at,
                          bool_or(e.not_before > requested_at)
                              OVER (PARTITION BY e.aggregate_type, e.aggregate_id ORDER BY e.n) AS waits_for_time
                   FROM outbox.source_event e WHERE e.n = ANY (numbers)) p
             WHERE p.waits_for_time IS NOT TRUE
               AND p.created_at BETWEEN (filter->>'from_time')::timestamptz AND last_time
               AND (convert_to(p.aggregate_type, 'UTF8') = decode(filter->>'aggregate_type', 'hex')) IS NOT FALSE
+              AND (convert_to(p.aggregate_id, 'UTF8') = decode(filter->>'aggregate_id', 'hex')) IS NOT FALSE
+              AND (convert_to(p.event_type, 'UTF8') = decode(filter->>'event_type', 'hex')) IS NOT FALSE
               AND p.aggregate_type NOT IN (
                   SELECT s.aggregate_type FROM outbox.pauses s WHERE s.aggregate_type IS NOT NULL AND s.subject IS NULL)
             EXCEPT SELECT d.aggregate_type, d.aggregate_id FROM outbox.dead_letters d WHERE d.state <> 'skipped') due;

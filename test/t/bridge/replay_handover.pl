@@ -317,4 +317,13 @@ my $soon = (split /\n/, $source->safe_psql('shop', qq{
 replace_by($third);
 like(outcome_of($soon), qr/^done/, 'a replay does not wait for an event that was not due at the request');
 
+put($source, 'held', 'audited');
+foreach my $filter (q{event_type => 'due'}, q{aggregate_type => 'order', aggregate_id => '1'})
+{
+	my $id = ask("replay($filter, from_time => '$before', target_stream => 'SOON', target_prefix => 'soon')");
+
+	wait_on_call("SELECT state = 'done' OR last_error IS NOT NULL FROM outbox.replays WHERE batch_id = '$id'");
+	is(job($id, 'state, last_error'), 'done|', "nor for a paused event outside of $filter");
+}
+
 done_testing();
