@@ -288,7 +288,13 @@ sub while_it_is_away
 	return;
 }
 
-foreach my $program (undef, $ENV{NEWER_NATS_SERVER} || ())
+my $usual = OutboxNats->start;
+my @programs = ($usual->minor_version == 10 ? () : undef, $ENV{NEWER_NATS_SERVER} || ());
+
+$usual->stop;
+plan skip_all => 'a replica of nats-server 2.10 cannot be made to lag' if !@programs;
+
+foreach my $program (@programs)
 {
 	$cluster = OutboxLag->start(program => $program);
 	$nats = $cluster->nats;
