@@ -184,7 +184,14 @@ my $settings = "archive_mode = on\narchive_command = 'pgbackrest --config=$top/c
 my @backrest = ('pgbackrest', "--config=$top/conf", '--stanza=main', '--pg1-path=' . $original->data_dir,
 	'--pg1-socket-path=' . $original->host, '--pg1-port=' . $original->port, '--pg1-user=postgres');
 
-system_or_bail(@backrest, 'stanza-create');
+my (undef, $complaint) = run_command([ @backrest, '--log-level-stderr=warn', 'stanza-create' ]);
+
+if ($complaint =~ /VersionNotSupportedError/)
+{
+	Test::More->builder->skip('this pgBackRest is older than PostgreSQL');
+	done_testing();
+	exit;
+}
 $original->append_conf('postgresql.conf', $settings);
 $original->restart;
 system_or_bail(@backrest, 'backup');
