@@ -215,7 +215,9 @@ is(replayed(start("from_time => $time,")), 'c d e f', 'it then reads the restore
 
 # --------------------------------------------------------- without the source
 
-my $request = on(q{SELECT r.request FROM outbox.replay_job j, outbox.takeover_request(j, 'horizon', 0) r LIMIT 1});
+my $request = on(q{
+	SELECT r.request FROM outbox.replay_job j, outbox.takeover_request(j, 'horizon', 0) r
+	ORDER BY j.requested_at DESC LIMIT 1});
 my $read = "SELECT outbox.source_read('$request')";
 is_deeply(
 	[ map { $_->[0] } sqlstates($source, 'restored', $read, "SELECT outbox.source_detach(); $read",
