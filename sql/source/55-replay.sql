@@ -191,6 +191,7 @@ COMMENT ON FUNCTION outbox.source_next_blocks IS
 
 -- It leaves out the events that wait for an operator or for their time, as any replay does. Any number of those can
 -- come first, but a large backlog must not be read whole, so it looks at more and more, up to the end of the range.
+-- It ignores event_type, because the sidecar's check of repeated events must see the other types published.
 CREATE OR REPLACE FUNCTION outbox.source_has_pending(filter jsonb, requested_at timestamptz) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -202,7 +203,7 @@ BEGIN
         numbers := ARRAY(SELECT outbox.pending_positions(most));
         PERFORM FROM (
             SELECT p.aggregate_type, p.aggregate_id
-            FROM (SELECT e.aggregate_type, e.aggregate_id, e.event_type, e.created_at,
+            FROM (SELECT e.aggregate_type, e.aggregate_id, e.created_at,
                          bool_or(e.not_before > requested_at)
                              OVER (PARTITION BY e.aggregate_type, e.aggregate_id ORDER BY e.n) AS waits_for_time
                   FROM outbox.source_event e WHERE e.n = ANY (numbers)) p
@@ -210,7 +211,6 @@ BEGIN
               AND p.created_at BETWEEN (filter->>'from_time')::timestamptz AND last_time
               AND (convert_to(p.aggregate_type, 'UTF8') = decode(filter->>'aggregate_type', 'hex')) IS NOT FALSE
               AND (convert_to(p.aggregate_id, 'UTF8') = decode(filter->>'aggregate_id', 'hex')) IS NOT FALSE
-              AND (convert_to(p.event_type, 'UTF8') = decode(filter->>'event_type', 'hex')) IS NOT FALSE
               AND p.aggregate_type NOT IN (
                   SELECT s.aggregate_type FROM outbox.pauses s WHERE s.aggregate_type IS NOT NULL AND s.subject IS NULL)
             EXCEPT SELECT d.aggregate_type, d.aggregate_id FROM outbox.dead_letters d WHERE d.state <> 'skipped') due;

@@ -318,12 +318,13 @@ replace_by($third);
 like(outcome_of($soon), qr/^done/, 'a replay does not wait for an event that was not due at the request');
 
 put($source, 'held', 'audited');
-foreach my $filter (q{event_type => 'due'}, q{aggregate_type => 'order', aggregate_id => '1'})
-{
-	my $id = ask("replay($filter, from_time => '$before', target_stream => 'SOON', target_prefix => 'soon')");
+my $again_soon = "from_time => '$before', target_stream => 'SOON', target_prefix => 'soon'";
+my $of_aggregate = ask("replay(aggregate_type => 'order', aggregate_id => '1', $again_soon)");
+my $of_type = ask("replay(event_type => 'due', $again_soon)");
 
-	wait_on_call("SELECT state = 'done' OR last_error IS NOT NULL FROM outbox.replays WHERE batch_id = '$id'");
-	is(job($id, 'state, last_error'), 'done|', "nor for a paused event outside of $filter");
-}
+wait_on_call("SELECT state = 'done' OR last_error IS NOT NULL FROM outbox.replays WHERE batch_id = '$_'")
+  foreach $of_aggregate, $of_type;
+is(job($of_aggregate, 'state, last_error'), 'done|', 'nor for a paused event of another aggregate');
+like(job($of_type, 'last_error'), qr/waits until/, 'but for one of another type, which may be a repeated successor');
 
 done_testing();
