@@ -188,7 +188,7 @@ my (undef, $complaint) = run_command([ @backrest, '--log-level-stderr=warn', 'st
 
 if ($complaint =~ /VersionNotSupportedError/)
 {
-	Test::More->builder->skip('this pgBackRest is older than PostgreSQL');
+	Test::More->builder->skip('this pgBackRest is older than PostgreSQL, and the case of pg_rewind needs its restores');
 	done_testing();
 	exit;
 }
