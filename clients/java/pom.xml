@@ -24,7 +24,7 @@
   </modules>
 
   <properties>
-    <revision>2.0.0</revision>
+    <revision>2.1.0</revision>
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <project.build.outputTimestamp>2000-01-01T00:00:00Z</project.build.outputTimestamp>

@@ -24,7 +24,7 @@
 #include "runtime/shmem.h"
 
 /* The first line of sql/update/RELEASED. */
-#define LAST_RELEASE "1.8.0"
+#define LAST_RELEASE "2.0.0"
 
 /*
  * Can be found in the file, and is not folded into code:

@@ -117,8 +117,7 @@ sub as_application
 # Writes the page's files into a new project.
 sub open_page
 {
-	# This is the step that docs/upgrading.md has for the hooks of the last release.
-	@blocks = map { $_->{text} =~ s/\(include_commit=True\)//r } @_;
+	@blocks = map { $_->{text} } @_;
 	$project = guide_project(@blocks);
 	make_path("$project/django_tenants");
 	append_to_file("$project/django_tenants/utils.py", $tenants);

@@ -43,8 +43,6 @@ sub _build_release
 	_run_in($library, 'cp', '-R', "$ENV{OUTBOX_RELEASES}/$version/clients/typescript", $released);
 	_run_in($released, '../node_modules/.bin/tsc', '--noCheck');
 	_run_in($released, qw(mv test ../released-tests));
-	# The changelog tells users to remove this option.
-	_run_in($library, qw(sed -i), 's/, { unwrapCloudEvents })/)/', 'released-tests/compatible.test.ts');
 	_run_in($released, qw(cp -R ../test test));
 	_run_in($released, qw(ln -s ../../build/prisma build/prisma));
 	return;

@@ -79,7 +79,6 @@ $node->restart;
 
 my $writer = $node->background_psql('postgres');
 
-unlike(messages('postgres', 'owner', 'INSERT INTO drifted (v) VALUES (2)'), qr/ERROR/, 'the restart fails no write');
 $writer->query_safe('BEGIN; LOCK TABLE drifted IN ROW EXCLUSIVE MODE');
 like(messages('postgres', 'postgres', 'ALTER EXTENSION outbox UPDATE'), qr/ERROR: .* writes to table public.drifted fail/,
 	'the update is refused while it cannot spare a capture that lacks a column');

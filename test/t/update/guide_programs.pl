@@ -1,6 +1,6 @@
 # The programs of the last release's guides for Python and TypeScript go through the steps of docs/upgrading.md, with
 # the extension and with the kit. They handle events before the update, after that of the database, and after that of
-# their libraries. A step that is left out shows what the page says.
+# their libraries.
 # Needs typescript, whose library it runs.
 
 use strict;
@@ -9,7 +9,6 @@ use warnings;
 use Carp;
 use File::Copy qw(copy);
 use IPC::Run;
-use OutboxDocs;
 use OutboxNode;
 use OutboxPython;
 use OutboxRelease;
@@ -29,7 +28,6 @@ my %install_of = map { $_ => release_install($from) } qw(extension kit);
 my $release = "$ENV{OUTBOX_RELEASES}/$from";
 my $typescript = typescript_library();
 my ($python_bin) = python_bins();
-my ($steps) = page_text('docs/upgrading.md') =~ /^### From \Q$from\E\n(.*?)^### /ms or die "no steps from $from";
 my @blocks = map { $_->{text} } map { released_blocks($from, "docs/$_.md") } qw(python typescript);
 
 # The edition that is being updated, its server, and the folder of its application.
@@ -143,45 +141,6 @@ sub check_programs
 	return;
 }
 
-# ----------------------------------------------------- steps that are left out
-
-# Passes once the log has these words, if the steps have them too.
-sub shows
-{
-	my ($log, $words, $name) = @_;
-	my $is_logged = wait_until(60, sub { index(slurp_file($log), $words) >= 0 });
-
-	return ok($is_logged && index($steps, $words) >= 0, $name)
-	  || diag("\"$words\" is expected in: " . slurp_file($log));
-}
-
-# Leaves two messages in the queue.
-sub check_libraries_first
-{
-	my $billed = $orders;
-
-	foreach my $name (qw(Django TypeScript))
-	{
-		my ($worker, $log) = start_program($name);
-
-		shows($log, "the database's outbox is too old", "$edition: $name asks for the database's update first");
-		wait_for_query($node, 'postgres', 'SELECT count(*) FROM outbox.queued_message', expected => $orders - $billed);
-		stop($worker);
-	}
-	is(sql("SELECT count(*) FROM $INVOICES"), $billed, '... and neither has handled its message');
-	return;
-}
-
-sub check_unchanged_hook
-{
-	my %commands_of = programs();
-	my ($worker, $log) = start($commands_of{Flask}[0]);
-
-	shows($log, "unexpected keyword argument 'include_commit'", "$edition: Flask's hook needs its step");
-	ok(!$worker->finish, '... or its worker does not start');
-	return;
-}
-
 # --------------------------------------------------------------- the editions
 
 # Each of these sets up the release, and returns the functions that update and that stop it.
@@ -254,17 +213,11 @@ foreach my $name (sort keys %set_up)
 
 	is(sql($version_query{$edition}), $from, "$edition: the database begins with $from");
 	check_programs('before the update');
-	use_libraries('current');
-	check_libraries_first();
-
-	use_libraries('released');
 	$update->();
 	is(sql($version_query{$edition}), kit_version(), "$edition: the database is updated");
 	check_programs('with the old libraries');
 
 	use_libraries('current');
-	check_unchanged_hook();
-	system_or_bail(qw(sed -i), 's/(include_commit=True)//', "$project/app.py");
 	check_programs('with the new libraries');
 
 	is(sql("SELECT count(*), (SELECT count(*) FROM outbox.queued_message) FROM $INVOICES"), "$orders|0",

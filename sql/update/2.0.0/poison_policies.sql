@@ -1,2 +1,0 @@
--- Subscriptions keep their order by default.
-SELECT outbox.replace_default_skip();
