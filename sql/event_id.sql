@@ -56,6 +56,6 @@ SELECT event_id, aggregate_id, event_type, coalesce(payload::text, 'no json') AS
 FROM outbox.events WHERE aggregate_type = 'event_id' ORDER BY position;
 
 -- 'return' that adds nothing draws no position
-SELECT last_value AS before FROM outbox.position \gset
+SELECT outbox.last_position() AS before \gset
 SELECT outbox.enqueue('event_id', '1', 'again', '2', event_id => :'a', on_conflict => 'return');
-SELECT last_value - :before AS drawn FROM outbox.position;
+SELECT outbox.last_position() - :before AS drawn;

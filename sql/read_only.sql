@@ -4,7 +4,7 @@
 \i :srcdir/test/sql/regress/begin.psql
 \set ECHO all
 
-SELECT last_value AS before FROM outbox.position \gset
+SELECT outbox.last_position() AS before \gset
 BEGIN READ ONLY;
 SELECT pg_temp.attempt($$SELECT outbox.enqueue('read only', '1', 'e', '{}')$$);
 SELECT pg_temp.attempt($$SELECT outbox.enqueue_text('read only', '1', 'e', '')$$);
@@ -20,5 +20,5 @@ COMMIT;
 SET default_transaction_read_only = on;
 SELECT left(pg_temp.attempt($$SELECT outbox.enqueue('read only', '1', 'e', '{}')$$), 5) AS state;
 RESET default_transaction_read_only;
-SELECT last_value - :before AS drawn FROM outbox.position;
+SELECT outbox.last_position() - :before AS drawn;
 SELECT count(*) FROM outbox.events WHERE aggregate_type = 'read only';

@@ -143,12 +143,11 @@ outbox_feed_note_urgent(OutboxDatabase *database, int64 position)
 
 /* The current transaction has drawn this position, after outbox_feed_announce(). */
 void
-outbox_feed_note_position(OutboxDatabase *database, int64 position)
+outbox_feed_note_position(int64 position)
 {
 	Assert(has_bound()); /* BOUND_FIRST */
 	remember(position);
 	drawn++;
-	outbox_feed_raise_max_assigned(database, position);
 }
 
 /*

@@ -34,7 +34,7 @@ typedef struct OutboxFeedEntry
 extern bool outbox_feed_has_enqueued(void);
 extern int64 outbox_feed_first_position(void);
 extern void outbox_feed_announce(OutboxDatabase *database);
-extern void outbox_feed_note_position(OutboxDatabase *database, int64 position);
+extern void outbox_feed_note_position(int64 position);
 extern void outbox_feed_note_urgent(OutboxDatabase *database, int64 position);
 extern void outbox_feed_raise_max_assigned(OutboxDatabase *database, int64 position);
 extern void outbox_feed_note_asynchronous(void);

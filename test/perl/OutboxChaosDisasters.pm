@@ -105,7 +105,7 @@ sub crash_ahead_of
 	my ($self, $copy, $copied) = @_;
 	my $old = $self->{node};
 	my $fork = { node => $old, archive => $self->{archive}, copied => $copied };
-	my $last = $self->sql('SELECT last_value FROM outbox.position');
+	my $last = $self->sql('SELECT outbox.last_position()');
 
 	wait_for_query($old, 'postgres', "SELECT count(*) >= $FORGOTTEN FROM outbox.events WHERE position > $last AND publish_state = 'published'")
 	  or die "the primary publishes nothing\n";

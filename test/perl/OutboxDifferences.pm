@@ -38,7 +38,11 @@ sub _default { my @entry = @_; return _answers('defaults', @entry) }
 
 # -------------------------------------------------------------------- the list
 
-our @LIST = ();
+my $LASTVAL = 'An event leaves `lastval()` alone';
+
+our @LIST = (
+	_default('lastval', 'error 55000', 't done', $LASTVAL),
+	_default('the kit: lastval', 'error 42501', 't done', $LASTVAL));
 
 # --------------------------------------------------------------- the changelog
 

@@ -271,7 +271,7 @@ sub failover
 		$standby->safe_psql('postgres', q{ALTER SYSTEM SET primary_conninfo = 'port=1'});
 		$standby->reload;
 		wait_for_query($primary, 'postgres', 'SELECT count(*) FROM pg_stat_replication', expected => 0) or croak 'the standby is still connected';
-		my $cut = $primary->safe_psql('postgres', 'SELECT last_value FROM outbox.position');
+		my $cut = $primary->safe_psql('postgres', 'SELECT outbox.last_position()');
 		sleep($opt{lag});
 		# With more events than writers, one of them is in a journal as committed.
 		wait_for_query($primary, 'postgres', "SELECT count(*) > $opt{writers} FROM outbox.events WHERE position > $cut AND publish_state = 'published'")

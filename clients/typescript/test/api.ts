@@ -51,7 +51,7 @@ function linesOf(report: string): string[] {
 }
 
 /** The changelog has the step for each of these. */
-const REMOVED = ['HandleOptions: unwrapCloudEvents?: boolean | undefined;']
+const REMOVED: string[] = []
 
 const released = linesOf(reportOf(resolve(process.argv[2]!)))
 const current = linesOf(reportOf(resolve('.')))

@@ -12,7 +12,6 @@
 #include "enqueue/event_id.h"
 #include "log/citus.h"
 #include "log/clock_record.h"
-#include "log/lastval.h"
 #include "log/log.h"
 #include "log/log_scan.h"
 #include "relay/audit.h"
@@ -225,13 +224,6 @@ outbox_event_id_may_be_reused(const OutboxCatalog *catalog)
 	return false;
 }
 
-/* ---------- src/log/lastval.c ---------- */
-
-void
-outbox_lastval_hide(const OutboxCatalog *catalog)
-{
-}
-
 /* ---------- src/log/writer.c ---------- */
 
 void
@@ -389,9 +381,14 @@ outbox_position_find_gap(OutboxDatabase *database)
 }
 
 int64
-outbox_position_draw_unused(OutboxDatabase *database, Oid sequence)
+outbox_position_draw(OutboxDatabase *database, Oid sequence)
 {
-	sim_fail("a position is drawn that is not above max_assigned");
+	int64 position = sim_sequence_next();
+
+	if (position <= (int64) pg_atomic_read_u64(&database->max_assigned))
+		sim_fail("a position is drawn that is not above max_assigned");
+	pg_atomic_write_u64(&database->max_assigned, position);
+	return position;
 }
 
 int64

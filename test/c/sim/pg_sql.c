@@ -175,12 +175,6 @@ select_pauses(const Datum *values)
 /* ---------- statements: the start of a server ---------- */
 
 static void
-select_cache(const Datum *values)
-{
-	one_int64(1);
-}
-
-static void
 select_last_position(const Datum *values)
 {
 	one_int64(sim_sequence_last());
@@ -325,7 +319,6 @@ const SqlStatement sim_sql_statements[] = {
 	{"SELECT DISTINCT agg_hash FROM outbox.delivery", UINT64CONST(0xCA8F5E47A420197D), select_parked, false},
 	{"SELECT d.position, d.agg_hash, greatest(", UINT64CONST(0x5A0CD5B88244AC1F), select_waiting, false},
 	{"SELECT aggregate_type, subject FROM outbox.pauses", UINT64CONST(0x24DC172B52539931), select_pauses, false},
-	{"SELECT seqcache FROM", UINT64CONST(0xE42C101B5C796DD2), select_cache, false},
 	{"SELECT CASE WHEN is_called", UINT64CONST(0x35450E2C41575E20), select_last_position, false},
 	{"SELECT child::integer, coalesce(last_position", UINT64CONST(0x8BAAE69213DE0A4D), select_ring, false},
 	{"SELECT transaction FROM pg_catalog.pg_prepared_xacts", UINT64CONST(0x96A8755ED6DA26C7), select_prepared, false},

@@ -10,7 +10,6 @@
 #include "catalog/namespace.h"
 #include "commands/dbcommands.h"
 #include "commands/extension.h"
-#include "commands/sequence.h"
 #include "executor/executor.h"
 #include "funcapi.h"
 #include "storage/bufmgr.h"
@@ -63,8 +62,8 @@ get_relname_relid(const char *relname, Oid relnamespace)
 		return OID_ID_KEY;
 	if (strcmp(relname, "ring") == 0)
 		return OID_RING;
-	/* standing.c, event_id.c and lastval.c aren't there to read them. */
-	if (strcmp(relname, "identity") == 0 || strcmp(relname, "resets") == 0 || strstr(relname, "lastval") != NULL)
+	/* standing.c and event_id.c aren't there to read them. */
+	if (strcmp(relname, "identity") == 0 || strcmp(relname, "resets") == 0)
 		return InvalidOid;
 	if (strcmp(relname, "delivery") == 0)
 		return OID_DELIVERY;
@@ -106,12 +105,6 @@ RecoveryInProgress(void)
 void
 PreventCommandIfParallelMode(const char *cmdname)
 {
-}
-
-int64
-nextval_internal(Oid relid, bool check_permissions)
-{
-	return sim_sequence_next();
 }
 
 /* ---------- what src/ refers to and no process here calls ---------- */

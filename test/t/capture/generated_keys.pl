@@ -1,11 +1,11 @@
-# An event draws its number from a sequence. In both editions, lastval() then returns the id of the caller's row, or
-# fails with an error that names RETURNING. It never returns the event's number.
+# An event leaves lastval() alone, in both editions and for every role. So PHP's lastInsertId() returns the row's id.
 
 use strict;
 use warnings;
 
 use OutboxSource;
 use OutboxTest;
+use PostgreSQL::Test::Utils;
 use Test::More;
 
 my $node = new_cluster('main', allows_streaming => 1);
@@ -37,7 +37,7 @@ foreach my $db (sort keys %edition)
 		GRANT USAGE ON ids TO writer}, $db);
 }
 
-# Returns "right" if lastval() gives the row's id after these statements, "refused", or else what it gave.
+# Returns "right" if lastval() gives the row's id after these statements, or else what it gave.
 sub verdict
 {
 	my ($server, $db, $role, $statements) = @_;
@@ -45,11 +45,8 @@ sub verdict
 	  $server->psql($db, "$statements; SELECT currval('ids'); SELECT lastval()", extra_params => [ '-U', $role ]);
 	my ($id, $given) = split(/\n/, $out);
 
-	return 'refused' if defined $id && !defined $given && $error =~ /lastval/ && $error =~ /returning/i;
 	return defined $given && $given == $id ? 'right' : "$out $error";
 }
-
-sub expected { my ($db, $role) = @_; return $db eq 'shop' && $role ne 'writer' ? 'right' : 'refused' }
 
 sub roles_of { my ($db) = @_; return (qw(writer reader_of_all postgres), $db eq 'shop' ? 'owner' : ()) }
 
@@ -59,24 +56,59 @@ foreach my $db (sort keys %edition)
 	{
 		my $name = "$edition{$db}, as $role";
 
-		is(verdict($node, $db, $role, $write{$_}), expected($db, $role), "$name: lastval() after $_")
+		is(verdict($node, $db, $role, $write{$_}), 'right', "$name: lastval() after $_")
 		  foreach sort keys %write;
 		is(verdict($node, $db, $role, "$enqueue; INSERT INTO plain DEFAULT VALUES"),
 			'right', "$name: it works again after an INSERT without an event");
 		is(verdict($node, $db, $role, "$write{'a captured INSERT'}; INSERT INTO plain SELECT WHERE false"),
-			expected($db, $role), "$name: an INSERT that draws nothing does not change that");
+			'right', "$name: an INSERT that draws nothing does not change that");
 		is( verdict(
 				$node, $db, $role,
 				"BEGIN; $write{'a captured INSERT'}; PREPARE TRANSACTION 'a'; COMMIT PREPARED 'a'"),
-			expected($db, $role),
+			'right',
 			"$name: a transaction can be prepared");
 		like(
 			source_sql($node, $role, q{INSERT INTO captured DEFAULT VALUES RETURNING id; SELECT currval('ids')}, $db),
 			qr/\A(\d{4})\n\1\z/, "$name: RETURNING and currval() give the id");
 	}
 }
-is($node->safe_psql('shop', q{SELECT has_sequence_privilege('writer', 'outbox.use_returning_instead_of_lastval',
-	'SELECT, USAGE')}), 'f', "a producer cannot read the ids of other sessions");
+
+my $php = <<'PHP';
+$db = new PDO($argv[1], 'writer');
+foreach (array_slice($argv, 2) as $statements) {
+    foreach (explode(';', $statements) as $statement) {
+        $db->prepare($statement)->execute();
+    }
+    echo $db->lastInsertId() === $db->lastInsertId('ids') ? 'right ' : 'wrong ';
+}
+PHP
+
+foreach my $db (sort keys %edition)
+{
+	my $dsn = 'pgsql:host=' . $node->host . ';port=' . $node->port . ";dbname=$db";
+
+	is(join('', run_command([ 'php', '-r', $php, $dsn, values %write ])), 'right ' x keys(%write),
+		"$edition{$db}: PDO's lastInsertId() returns the row's id");
+	like(($node->psql($db, "$enqueue; SELECT lastval()"))[2], qr/lastval is not yet defined/,
+		"$edition{$db}: an event alone leaves lastval() undefined");
+
+	# Each client has its own aggregate, so only the drawing of positions keeps them apart.
+	$node->pgbench("-n -c 8 -t 100 $db", 0, [qr{processed: 800/800}], [qr/^$/], "$edition{$db}: writers draw at once",
+		{ "enqueue_$db" => q{SELECT outbox.enqueue('crowd', 'client' || :client_id, 'placed', '{}')} });
+	is($node->safe_psql($db, q{SELECT count(DISTINCT position), max(position) - min(position) + 1
+		FROM outbox.events WHERE aggregate_type = 'crowd'}), '800|800', '... and get each position once');
+}
+
+# A crash must not bring back the positions of a prepared transaction, whose rows no query sees.
+$node->safe_psql($_, "BEGIN; $enqueue; PREPARE TRANSACTION '$_'") foreach keys %edition;
+$node->stop('immediate');
+$node->start;
+foreach my $db (sort keys %edition)
+{
+	$node->safe_psql($db, q{SELECT outbox.enqueue('crashed', '1', 'placed', '{}');} . "COMMIT PREPARED '$db'");
+	is($node->safe_psql($db, 'SELECT aggregate_type FROM outbox.events ORDER BY position DESC LIMIT 1'), 'crashed',
+		"$edition{$db}: positions go on rising after a crash");
+}
 
 $node->backup('backup');
 my $standby = PostgreSQL::Test::Cluster->new('standby');
@@ -85,7 +117,7 @@ $standby->start;
 $standby->promote;
 foreach my $db (sort keys %edition)
 {
-	is(verdict($standby, $db, $_, $write{'a captured INSERT'}), expected($db, $_),
+	is(verdict($standby, $db, $_, $write{'a captured INSERT'}), 'right',
 		"$edition{$db}, as $_: the same holds after a promotion")
 	  foreach roles_of($db);
 }

@@ -40,7 +40,7 @@ ok(wait_until(5, sub { slurp_file("/proc/$relay/task/$relay/status") =~ /^SigBlk
 my $reader = $node->background_psql($db);
 $reader->query_safe('BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM outbox.events');
 $node->safe_psql($db, "BEGIN; SELECT outbox.enqueue_text('h', 'orphan', 'e', 'x'); PREPARE TRANSACTION 'orphan'");
-my $orphan = $node->safe_psql($db, 'SELECT last_value FROM outbox.position');
+my $orphan = $node->safe_psql($db, 'SELECT outbox.last_position()');
 
 my @seconds;
 my $published = 1;
@@ -85,7 +85,7 @@ is($node->safe_psql($db, q{SELECT count(*) FROM pg_locks WHERE locktype = 'advis
 my @messages = $nats->dump('OUTBOX');
 is_deeply([ splice(@{ [ stream_differences($nats, 'OUTBOX', $node, $db, messages => \@messages) ] }, 0, 10) ], [], 'the stream has it, once');
 is_deeply([ splice(@{ [ check_order($nats, 'OUTBOX', \@messages) ] }, 0, 10) ], [], 'in order');
-ok(wait_for_query($node, $db, 'SELECT max(w.position) = (SELECT last_value FROM outbox.position) FROM outbox.watermark w', timeout => 15),
+ok(wait_for_query($node, $db, 'SELECT max(w.position) = outbox.last_position() FROM outbox.watermark w', timeout => 15),
 	'the watermark gets to the end');
 
 check_no_crash($node);

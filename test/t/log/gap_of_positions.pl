@@ -83,7 +83,7 @@ like(replay_command('--from-archive', $directory), qr/^[1-9]: .*no file of range
 
 # ------------------------------------------------- a jump below the watermark
 
-wait_for_query($node, $db, 'SELECT max(position) = (SELECT last_value FROM outbox.position) FROM outbox.watermark') or die;
+wait_for_query($node, $db, 'SELECT max(position) = outbox.last_position() FROM outbox.watermark') or die;
 set_workers(0);
 $node->restart;
 enqueue('last', 5);

@@ -59,7 +59,7 @@ enqueue(3);
 check_stream('RESTART after a purge');
 like(slurp_file($node->logfile), qr/LOG: +sequence outbox.position was set back/, 'the server log mentions it');
 
-sql(q{SELECT setval('outbox.position', last_value - 2) FROM outbox.position});
+sql(q{SELECT setval('outbox.position', outbox.last_position() - 2)});
 enqueue(3);
 check_stream('setval() by a little');
 
@@ -84,20 +84,13 @@ $node->restart;
 enqueue(3);
 check_stream('a watermark ahead of the sequence');
 
-# A sequence that hands out numbers in another order can't be moved past the used ones.
-foreach my $case ([ 'CACHE 10', 'CACHE 1' ], [ 'INCREMENT -1', 'INCREMENT 1' ], [ 'CYCLE', 'NO CYCLE' ])
+foreach my $option ('CACHE 10', 'INCREMENT -1', 'CYCLE')
 {
-	my ($wrong, $right) = @$case;
-
-	sql("ALTER SEQUENCE outbox.position $wrong RESTART 100");
-	my ($refusal) = sqlstates($node, $db, $enqueue);
-	like("@$refusal", qr/^55000 .*\n.*\n.*ALTER SEQUENCE outbox.position.* $right/, "$wrong: enqueue fails, with a hint");
-	reason('critical', 'sequence_altered', 'outbox.position');
-	remedy('sequence_altered', run => 1);
-	enqueue(1);
+	sql("ALTER SEQUENCE outbox.position $option RESTART 100");
+	enqueue(40);
+	check_stream("the sequence has $option");
 }
-check_stream('the sequence is as it was');
-healthy('the sequence is as it was');
+healthy('the options of the sequence do not matter');
 
 # The next positions of a copy are the original's.
 sql('SELECT outbox.disarm(); ALTER SEQUENCE outbox.position RESTART');

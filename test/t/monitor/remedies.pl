@@ -101,8 +101,6 @@ foreach my $archive (q{archive_url = 'http://user:secret@archive.invalid/events'
 	unlike($notice, qr/secret/, 'but not its value');
 }
 is(($node->psql('postgres', 'BEGIN; SELECT outbox.disarm(), outbox.arm(); ROLLBACK'))[2], '', 'and is otherwise quiet');
-sql('ALTER SEQUENCE outbox.position CYCLE');
-cure('sequence_altered');
 
 foreach my $case ([ skip => 'dead_letters' ], [ block => 'aggregates_blocked' ], [ park => 'aggregates_blocked' ])
 {

@@ -109,13 +109,13 @@ foreach my $point (@points)
 	if ($point eq 'position-drawn')
 	{
 		$case->{pid} = freeze_at($point, $db, $case->{writer}, events($db, 'hot', 4, 4));
-		$case->{low} = $node->safe_psql($db, 'SELECT last_value FROM outbox.position');
+		$case->{low} = $node->safe_psql($db, 'SELECT outbox.last_position()');
 		others($db, 1);
 	}
 	else
 	{
 		$case->{writer}->query_safe(events($db, 'hot', 4, 4));
-		$case->{low} = $node->safe_psql($db, 'SELECT last_value FROM outbox.position');
+		$case->{low} = $node->safe_psql($db, 'SELECT outbox.last_position()');
 		others($db, 1);
 		ok(others_published($db, 1), "$db: the relay has gone past the open position");
 		$case->{pid} =
@@ -174,7 +174,7 @@ foreach my $case (map { $case{$_} } @points)
 	$case->{successor}->quit;
 }
 is_deeply([ check_order($nats, 'OUTBOX') ], [], 'in order');
-ok(wait_until(10, sub { watermark($case{$_}{db}) == $node->safe_psql($case{$_}{db}, 'SELECT last_value FROM outbox.position') }),
+ok(wait_until(10, sub { watermark($case{$_}{db}) == $node->safe_psql($case{$_}{db}, 'SELECT outbox.last_position()') }),
 	"$case{$_}{db}: the watermark gets to the end")
   foreach @points;
 
@@ -298,7 +298,7 @@ foreach my $what (sort keys %straddle)
 
 my $session = $node->background_psql($db);
 $session->query_safe("BEGIN;\n" . events($db, 'prepared', 1, 2));
-my $low = $node->safe_psql($db, 'SELECT last_value FROM outbox.position') - 1;
+my $low = $node->safe_psql($db, 'SELECT outbox.last_position()') - 1;
 others($db, 'last');
 ok(others_published($db, 'last'), 'the relay is past the positions to be prepared');
 $session->query_safe("PREPARE TRANSACTION 'p'");

@@ -125,7 +125,7 @@ sub wait_all_published
 
 sub wait_watermark
 {
-	return wait_for_query($node, $db, 'SELECT max(w.position) = (SELECT last_value FROM outbox.position) FROM outbox.watermark w', timeout => 20);
+	return wait_for_query($node, $db, 'SELECT max(w.position) = outbox.last_position() FROM outbox.watermark w', timeout => 20);
 }
 
 # Stands still; returns when it does.

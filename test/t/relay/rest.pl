@@ -74,7 +74,7 @@ ok( wait_for_query($node, $db, q{SELECT publish_state = 'published' FROM outbox.
 	'so does the end of a prepared transaction');
 ok(wait_rest(), 'they rest again');
 $node->safe_psql($db, "BEGIN; SELECT outbox.enqueue('rest', '1', 'lost', '1'); ROLLBACK");
-ok( wait_for_query($node, $db, 'SELECT max(w.position) = (SELECT last_value FROM outbox.position) FROM outbox.watermark w', timeout => 10),
+ok( wait_for_query($node, $db, 'SELECT max(w.position) = outbox.last_position() FROM outbox.watermark w', timeout => 10),
 	'a rollback leaves a gap, which is passed');
 ok(wait_rest(), 'they rest again');
 

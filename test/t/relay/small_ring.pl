@@ -78,7 +78,7 @@ foreach my $how (sort keys %stop)
 }
 is_deeply([ stream_differences($nats, 'OUTBOX', $node, $db) ], [], 'the stream has it, once');
 is_deeply([ check_order($nats, 'OUTBOX') ], [], 'in order');
-ok(wait_for_query($node, $db, 'SELECT max(w.position) = (SELECT last_value FROM outbox.position) FROM outbox.watermark w', timeout => 15),
+ok(wait_for_query($node, $db, 'SELECT max(w.position) = outbox.last_position() FROM outbox.watermark w', timeout => 15),
 	'the watermark gets to the end');
 
 check_no_crash($node);

@@ -114,7 +114,7 @@ $primary->restart;
 		ok(wait_published($primary, $name, undef, timeout => 10), "$name: published by it");
 		is_deeply([ stream_differences($nats, 'OUTBOX', $primary, $name) ], [], "$name: the stream has it, once");
 		ok(wait_for_query($primary, $name,
-				'SELECT max(w.position) = (SELECT last_value FROM outbox.position) FROM outbox.watermark w', timeout => 10),
+				'SELECT max(w.position) = outbox.last_position() FROM outbox.watermark w', timeout => 10),
 			"$name: and a watermark");
 	}
 }

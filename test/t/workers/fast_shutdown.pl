@@ -170,7 +170,7 @@ ok(wait_for_query($node, $db, 'SHOW synchronous_standby_names', expected => 'nob
 my $relay = relay_pid($node, $db);
 $node->safe_psql($db, "SET synchronous_commit = local; SELECT outbox.enqueue_text('local', 'a', 'e', 'x')");
 ok(wait_drained($node, $db), 'no standby: the relay publishes and doesn\'t wait');
-ok(wait_for_query($node, $db, q{SELECT max(w.position) = (SELECT last_value FROM outbox.position) FROM outbox.watermark w}), 'no standby: ... and records it');
+ok(wait_for_query($node, $db, q{SELECT max(w.position) = outbox.last_position() FROM outbox.watermark w}), 'no standby: ... and records it');
 # idle: it writes nothing
 my $lsn = $node->safe_psql($db, 'SELECT pg_current_wal_insert_lsn()');
 stop_fast('no standby, idle');

@@ -64,7 +64,7 @@ $node->safe_psql('postgres', 'CREATE DATABASE other');
 $node->safe_psql('postgres', "SELECT outbox.enqueue('warm', i::text, 'E', '1') FROM generate_series(1, 2000) i");
 ok(wait_published($node, 'postgres', 2000), 'something was done before');
 my $relay = own_status($node, 'postgres')->{pid};
-ok( wait_for_query($node, 'postgres', 'SELECT max(w.position) = (SELECT last_value FROM outbox.position) FROM outbox.watermark w'),
+ok( wait_for_query($node, 'postgres', 'SELECT max(w.position) = outbox.last_position() FROM outbox.watermark w'),
 	'and all of it is done with');
 
 my $observer = $node->background_psql('other');
