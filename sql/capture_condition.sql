@@ -62,7 +62,9 @@ SELECT outbox.uncapture('post'),
 SELECT outbox.capture('post', insert_event => 'shown', condition => 'NEW.visible', columns => '{id,visible}');
 SELECT format('DROP TRIGGER %I ON post', tgname) AS drop_trigger FROM pg_trigger
 WHERE tgrelid = 'post'::regclass AND tgqual IS NOT NULL \gset
+SET outbox.allow_reset = on;
 :drop_trigger;
+RESET outbox.allow_reset;
 ALTER TABLE post DROP visible;
 SELECT condition IS NULL AS is_gone, state FROM outbox.captures WHERE captured = 'post'::regclass;
 SELECT problem, remedy ~ 'condition.*give one again' AS asks_for_it FROM outbox.lint()

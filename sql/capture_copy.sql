@@ -33,6 +33,7 @@ ROLLBACK;
 -- The business events beside a copy stay single. lint() accepts them if the copy has their columns.
 SELECT FROM outbox.capture('sale', name => 'copy', columns => '{id}');
 SELECT * FROM pg_temp.uncorrected();
+SELECT FROM outbox.uncapture('sale', 'copy');
 SELECT FROM outbox.capture('sale', name => 'copy', except_columns => '{card}');
 SELECT count(*) FROM pg_temp.uncorrected();
 INSERT INTO sale VALUES (2, 'new');
@@ -44,12 +45,14 @@ SELECT FROM outbox.capture('sale', condition => 'true');
 INSERT INTO sale VALUES (3, 'new');
 SELECT * FROM pg_temp.marked_news();
 SELECT count(*) FROM pg_temp.uncorrected();
+SELECT FROM outbox.uncapture('sale');
 SELECT FROM outbox.capture('sale', changed => '{status}');
 INSERT INTO sale VALUES (4, 'new');
 SELECT * FROM pg_temp.marked_news();
 SELECT count(*) FROM pg_temp.uncorrected();
 
 -- Several captures are a copy if they have the same aggregate and columns, all operations, and no "changed".
+SELECT FROM outbox.uncapture('sale');
 SELECT FROM outbox.capture('sale', insert_event => 'made', delete_event => 'gone');
 CREATE FUNCTION with_updates(arguments text) RETURNS TABLE (corrections text, findings bigint) LANGUAGE plpgsql AS $$
 BEGIN

@@ -17,6 +17,7 @@ INSERT INTO "S-1"."Order Lines" VALUES (0);
 SELECT * FROM pg_temp.news();
 SELECT captured, aggregate_id, condition FROM outbox.captures WHERE captured = '"S-1"."Order Lines"'::regclass;
 CREATE FUNCTION "S-1"."My Projection"(text, "S-1"."Order Lines", "S-1"."Order Lines") RETURNS jsonb LANGUAGE sql AS $$SELECT to_jsonb($3."Mixed Case")$$;
+SELECT FROM outbox.uncapture('"S-1"."Order Lines"');
 SELECT outbox.capture('"S-1"."Order Lines"', projection => '"S-1"."My Projection"');
 INSERT INTO "S-1"."Order Lines" VALUES (2);
 SELECT * FROM pg_temp.news();
@@ -82,8 +83,9 @@ ALTER TABLE key RENAME aside TO token;
 UPDATE key SET id = 4;
 SELECT * FROM pg_temp.news();
 SELECT except_columns FROM outbox.captures WHERE captured = 'key'::regclass;
--- What the view shows can be given again. A call without the name publishes its column.
-SELECT outbox.capture(captured, except_columns => array_remove(except_columns, 'token'))
+-- What the view shows can be given again. A call without one of the names would publish its column.
+SELECT pg_temp.attempt(format('SELECT outbox.capture(%L, except_columns => %L)', captured,
+                              array_remove(except_columns, 'token')))
 FROM outbox.captures WHERE captured = 'key'::regclass;
 -- A call with that list keeps the former names.
 ALTER TABLE key RENAME swapped TO last;
@@ -108,6 +110,7 @@ SELECT count(*) FROM pg_temp.news();
 SELECT problem, severity FROM outbox.lint() WHERE object = '"S-1".paper';
 -- by default, it fails
 ALTER TABLE "S-1".paper ADD tenant int NOT NULL DEFAULT 1;
+SELECT FROM outbox.uncapture('"S-1".paper');
 SELECT outbox.capture('"S-1".paper', 'doc', '{tenant,number}');
 UPDATE "S-1".paper SET name = 'j' WHERE number = 2;
 ALTER TABLE "S-1".paper DROP tenant;
@@ -120,6 +123,7 @@ SELECT * FROM pg_temp.news();
 CREATE TABLE listed (id int PRIMARY KEY, a int, b int, c int);
 SELECT outbox.capture('listed', except_columns => '{}');
 INSERT INTO listed VALUES (1, 1, 1, 1);
+SELECT FROM outbox.uncapture('listed');
 SELECT outbox.capture('listed', except_columns => NULL);
 INSERT INTO listed VALUES (2, 1, 1, 1);
 SELECT outbox.capture('listed', except_columns => '{b}', changed => '{c}', subject_column => 'c', version_column => 'c');
@@ -133,6 +137,7 @@ INSERT INTO listed VALUES (5, 1);
 UPDATE listed SET a = 2 WHERE id = 5;
 SELECT * FROM pg_temp.news();
 -- a condition belongs to the trigger, which the server protects
+SELECT FROM outbox.uncapture('listed');
 SELECT outbox.capture('listed', update_event => 'listed.a', condition => 'NEW.a > 0');
 SELECT regexp_replace(pg_temp.attempt('ALTER TABLE listed DROP a'), 'capture_\d+', 'capture_N');
 ALTER TABLE listed RENAME a TO aa;
@@ -162,6 +167,7 @@ SELECT outbox.capture('young');
 INSERT INTO young VALUES (1);
 ALTER TABLE young RENAME id TO ident;
 INSERT INTO young VALUES (2);
+SELECT FROM outbox.uncapture('young');
 SELECT outbox.capture('young', insert_event => 'young.again');
 INSERT INTO young VALUES (3);
 SELECT outbox.uncapture('young');

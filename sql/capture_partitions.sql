@@ -76,6 +76,7 @@ DROP TRIGGER zzz ON item;
 DELETE FROM item WHERE id >= 100;
 
 -- conditions, of several captures, hold for moves, too
+SELECT FROM outbox.uncapture('item');
 SELECT outbox.capture('item', aggregate_id => '{id}', update_event => 'item.big', condition => 'NEW.n > 5 AND OLD.n <= 5');
 SELECT outbox.capture('item', name => 'region', aggregate_id => '{id}', update_event => 'item.moved', changed => '{region}', columns => '{id,region}');
 SELECT outbox.capture('item', name => 'new', aggregate_id => '{id}', insert_event => 'item.new', columns => '{id}');
@@ -88,6 +89,7 @@ SELECT * FROM pg_temp.news() ORDER BY event, id;
 SELECT outbox.uncapture('item', name) FROM outbox.captures WHERE captured = 'item'::regclass AND name <> 'main';
 
 -- TRUNCATE of the table, and of a partition alone
+SELECT FROM outbox.uncapture('item');
 SELECT outbox.capture('item', aggregate_id => '{id}');
 SELECT pg_temp.attempt('TRUNCATE ' || t) FROM unnest(ARRAY['item', 'item_us', 'item_as', 'item_oc']) t;
 SELECT outbox.capture('item', aggregate_id => '{id}', on_truncate => 'event');

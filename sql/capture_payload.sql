@@ -107,6 +107,7 @@ SELECT event_type, payload, headers, subject, aggregate_version, dataschema FROM
 INSERT INTO account (id, route, tenant) VALUES (3, 'a b', E'a\nb');
 SELECT subject, headers FROM outbox.events WHERE aggregate_type = 'account' AND aggregate_id = '3';
 SELECT header_columns, subject_column, version_column, dataschema, old_values, except_columns FROM outbox.captures WHERE captured = 'account'::regclass;
+SELECT FROM outbox.uncapture('account');
 SELECT outbox.capture('account', header_columns => '{"tenant": "tenant"}', subject_column => 'route');
 SELECT pg_temp.attempt($$INSERT INTO account (id, route) VALUES (2, 'a b')$$),
        pg_temp.attempt($$INSERT INTO account (id, tenant) VALUES (2, E'a\nb')$$);

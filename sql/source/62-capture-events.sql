@@ -42,8 +42,41 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION outbox.source_capture_send_deleted IS 'enqueues the event of a deleted row';
 
+-- A partition has its own trigger for TRUNCATE, which it keeps when it is detached. And pg_restore -j can create a
+-- table's triggers before it has filled the partitions, whose rows have had their events.
+CREATE OR REPLACE FUNCTION outbox.source_capture_is_idle(relid regclass, trigger_name name)
+RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    IF trigger_name ~ '_partition$' THEN
+        RETURN NOT EXISTS (SELECT FROM pg_trigger own JOIN pg_trigger t USING (tgrelid, tgfoid)
+                           WHERE own.tgrelid = relid AND own.tgname = trigger_name AND t.tgparentid <> 0);
+    END IF;
+    RETURN pg_partition_root(relid) <> relid AND current_setting('application_name') = 'pg_restore';
+END $$;
+COMMENT ON FUNCTION outbox.source_capture_is_idle IS 'whether a trigger of a partition has nothing to report';
+
+-- @from capture/fit.sql key_is_outgrown
+
+-- It is declared IMMUTABLE, so that it runs once, when its caller is planned. A change of the table discards that plan.
+CREATE OR REPLACE FUNCTION outbox.source_capture_misfit(target regclass, row_key text[], columns text[])
+RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    IF outbox.key_is_outgrown(target, row_key) THEN
+        RETURN 'the key that identified a row was dropped or widened';
+    END IF;
+    RETURN (SELECT format('triggers do not get the value of the virtual column "%s"', min(a.attname::text))
+            FROM pg_attribute a
+            WHERE a.attrelid = target AND a.attgenerated = 'v' AND (a.attname = ANY (row_key || columns) OR columns IS NULL)
+            HAVING count(*) > 0);
+END $$;
+COMMENT ON FUNCTION outbox.source_capture_misfit IS 'why a capture would make wrong events after a migration, or null';
+
 CREATE OR REPLACE FUNCTION outbox.source_capture_truncate(definition jsonb, schema_name text, table_name text)
 RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    relid regclass := format('%I.%I', schema_name, table_name);
+    setting text := 'outbox_source.truncated_' || (definition->>'id')::bigint;
+    reported oid[] := coalesce(nullif(current_setting(setting, true), ''), '{}');
 BEGIN
     IF definition->>'truncate_event' IS NULL THEN
         RAISE object_not_in_prerequisite_state USING
@@ -52,6 +85,13 @@ BEGIN
             HINT = 'Use DELETE, or call outbox.capture() with on_truncate => ''event'' for one event of the whole '
                    'table. Keep the other arguments, which outbox.captures shows.';
     END IF;
+    -- The triggers of a table's partitions fire after its own, whose event covers them.
+    IF relid = ANY (reported) THEN
+        PERFORM set_config(setting, array_remove(reported, relid)::text, true);
+        RETURN;
+    END IF;
+    PERFORM set_config(setting, (reported || array_agg(p.relid::oid))::text, true)
+    FROM pg_partition_tree(relid) p WHERE p.level > 0;
     PERFORM outbox.source_capture_send(definition->>'aggregate_type', '*', definition->>'truncate_event',
         format('{"schema": %s, "table": %s}', to_json(schema_name), to_json(table_name))::json);
 END $$;
@@ -75,6 +115,11 @@ BEGIN
         HINT = CASE
             WHEN cause = 'the table forces row-level security'
                 THEN format('Run ALTER TABLE %s NO FORCE ROW LEVEL SECURITY; or call outbox.uncapture().', target)
+            WHEN cause LIKE 'the key that identified%'
+                THEN 'As the table''s owner, call outbox.capture() again, with the arguments in outbox.captures. '
+                     'Leave out aggregate_id to use the primary key, or give it to keep the present ids.'
+            WHEN cause LIKE '% virtual column %'
+                THEN 'As the table''s owner, call outbox.capture() again, and list the other columns in columns.'
             WHEN cause LIKE '%deferrable key'
                 THEN 'Run the transaction at READ COMMITTED.'
             ELSE 'As the table''s owner, call outbox.capture() again, with the arguments in outbox.captures and the '
@@ -143,3 +188,6 @@ INSERT INTO outbox.privileges
 SELECT 'producer', 'EXECUTE',
     unnest('{source_enqueue_json, source_capture_send, source_capture_send_deleted, source_capture_truncate,
              source_capture_miss, source_capture_read, source_capture_find, source_capture_correct}'::name[]);
+-- An update grants nothing to a role that has only some privileges of a producer.
+INSERT INTO outbox.privileges
+SELECT 'public', 'EXECUTE', unnest('{source_capture_is_idle, source_capture_misfit, key_is_outgrown}'::name[]);

@@ -22,7 +22,13 @@ SELECT format($body$
         event_id uuid;
         is_gone boolean;
         is_current boolean;
+        misfit text;
     BEGIN
+        IF (TG_OP = 'TRUNCATE' OR current_setting('row_security') = 'off')
+            AND outbox.source_capture_is_idle(TG_RELID, TG_NAME)
+        THEN
+            RETURN NULL;
+        END IF;
         -- Whoever may execute this function can attach it to a table of their own.
         PERFORM FROM pg_class c WHERE c.oid = target AND pg_get_userbyid(c.relowner) = current_user;
         IF NOT FOUND OR row_security_active(target) THEN
@@ -34,6 +40,8 @@ SELECT format($body$
         END IF;
 
         BEGIN
+            misfit := CASE WHEN target = %8$L::regclass THEN outbox.source_capture_misfit(%8$L, %12$L, %13$L)
+                           ELSE outbox.source_capture_misfit(target, %12$L, %13$L) END;
             IF TG_OP <> 'INSERT' THEN
                 old_id := %4$s;
                 old_payload := %5$s;
@@ -47,9 +55,12 @@ SELECT format($body$
             WHERE TG_OP <> 'INSERT';
             SELECT r.* INTO new_id, new_payload FROM outbox.source_capture_read(definition, target, NEW) r
             WHERE TG_OP <> 'DELETE';
+            misfit := outbox.source_capture_misfit(target, %12$L, %13$L);
         END;
 
-        IF old_id = new_id AND old_payload::text = new_payload::text THEN
+        IF misfit IS NOT NULL THEN
+            PERFORM outbox.source_capture_miss(definition, target, misfit);
+        ELSIF old_id = new_id AND old_payload::text = new_payload::text THEN
             RETURN NULL;
         END IF;
 
@@ -113,7 +124,9 @@ $body$,
     EXISTS (SELECT FROM pg_constraint k                          -- 11
             WHERE k.conrelid = target AND k.contype IN ('p', 'u') AND k.condeferrable
               AND k.conkey <@ ARRAY(SELECT a.attnum FROM pg_attribute a
-                                    WHERE a.attrelid = target AND a.attname = ANY (row_key))))
+                                    WHERE a.attrelid = target AND a.attname = ANY (row_key))),
+    row_key,                                                     -- 12
+    (SELECT array_agg(c) FROM jsonb_array_elements_text(definition->'columns') c)) -- 13
 $$;
 COMMENT ON FUNCTION outbox.source_capture_body IS 'the text of a capture''s trigger function';
 
@@ -129,6 +142,7 @@ DECLARE
     id bigint := (SELECT coalesce(max(c.id), 0) FROM outbox.source_capture c WHERE c.captured = target);
     function text;
     grantee text;
+    part regclass;
 BEGIN
     IF outbox.source_match_sql(target, copy_key, 'OLD', false) IS NULL THEN
         RAISE feature_not_supported USING MESSAGE = format('the key of table %s has no B-tree index', target),
@@ -167,6 +181,14 @@ BEGIN
                     FOR EACH ROW EXECUTE FUNCTION %s(%L)', to_char(id, 'FM000000'), target, function, definition);
     EXECUTE format('CREATE TRIGGER outbox_capture_%s_truncate AFTER TRUNCATE ON %s
                     EXECUTE FUNCTION %s(%L)', to_char(id, 'FM000000'), target, function, definition);
+    -- PostgreSQL does not give that trigger to the partitions.
+    FOR part IN
+        SELECT p.relid FROM pg_partition_tree(target) p JOIN pg_class c ON c.oid = p.relid
+        WHERE p.level > 0 AND c.relkind IN ('r', 'p') AND pg_has_role(c.relowner, 'USAGE')
+    LOOP
+        EXECUTE format('CREATE OR REPLACE TRIGGER outbox_capture_%s_partition AFTER TRUNCATE ON %s
+                        EXECUTE FUNCTION %s(%L)', to_char(id, 'FM000000'), part, function, definition);
+    END LOOP;
 END $$;
 COMMENT ON FUNCTION outbox.source_capture_create IS 'creates the function and the triggers of a capture';
 
@@ -200,7 +222,15 @@ CREATE OR REPLACE FUNCTION outbox.source_capture_drop_triggers(triggers oid[]) R
 DECLARE
     t record;
 BEGIN
-    FOR t IN SELECT g.tgname, g.tgrelid FROM pg_trigger g WHERE g.oid = ANY (triggers) LOOP
+    FOR t IN
+        SELECT g.tgname, g.tgrelid FROM pg_trigger g WHERE g.oid = ANY (triggers)
+        UNION
+        -- Those of its partitions go too, and those that detached ones have kept.
+        SELECT g.tgname, g.tgrelid
+        FROM pg_trigger own JOIN pg_trigger g USING (tgfoid) JOIN pg_class c ON c.oid = g.tgrelid
+        WHERE own.oid = ANY (triggers) AND g.tgname ~ '_partition$' AND pg_has_role(c.relowner, 'USAGE')
+          AND (pg_partition_root(c.oid) = own.tgrelid OR outbox.source_capture_is_idle(c.oid, g.tgname))
+    LOOP
         EXECUTE format('DROP TRIGGER %I ON %s', t.tgname, t.tgrelid::regclass);
     END LOOP;
 END $$;

@@ -73,7 +73,6 @@ CREATE OR REPLACE FUNCTION outbox.capture(
 RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     refused text;
-    exposed text;
     former outbox.source_capture;
     definition jsonb;
 BEGIN
@@ -108,6 +107,13 @@ BEGIN
     END IF;
 
     former := outbox.source_capture_remove(target, name);
+    IF former.columns IS NOT NULL AND columns IS NULL THEN
+        RAISE duplicate_object USING
+            MESSAGE = format('capture "%s" of table %s exists with other arguments', name, target),
+            DETAIL = 'This call omits columns.',
+            HINT = format('Repeat the arguments that outbox.captures shows. To add a capture, give it a name. '
+                          'To do without them, first run SELECT outbox.uncapture(%L, %L);', target, name);
+    END IF;
     aggregate_id := coalesce(aggregate_id, outbox.rule_primary_key(target));
     PERFORM outbox.source_check_columns(target, aggregate_id, columns);
     definition := outbox.source_capture_define(target, name, aggregate_type, aggregate_id, columns,
@@ -116,15 +122,6 @@ BEGIN
     FROM outbox.source_capture_keys(target, aggregate_id) k;
     PERFORM outbox.protect_table(target);
     PERFORM outbox.shared_type_notice(target, definition ->> 'aggregate_type');
-
-    SELECT string_agg(quote_ident(a.attname), ', ' ORDER BY a.attname) INTO exposed FROM pg_attribute a
-    WHERE a.attrelid = target AND a.attnum > 0 AND NOT a.attisdropped
-      AND (columns IS NULL OR a.attname = ANY (aggregate_id || columns))
-      AND a.attname <> ALL (former.columns) AND a.attname <> ALL (former.aggregate_id);
-    IF exposed IS NOT NULL THEN
-        RAISE WARNING 'capture "%" of table % now publishes more columns: %', name, target, exposed
-            USING HINT = 'A call replaces all arguments. To hide columns, repeat it with "columns".';
-    END IF;
 END $$;
 COMMENT ON FUNCTION outbox.capture IS
 'turns every INSERT, UPDATE and DELETE of a table into events, for a consumer that keeps a copy. See docs/managed.md.
@@ -136,7 +133,7 @@ COMMENT ON FUNCTION outbox.capture IS
 - `columns` limits the payload to the columns with these names.
 - `on_truncate` is `error` to refuse TRUNCATE, or `event` for one event `<aggregate_type>.truncated` with the id `*`.
   The default is `error`, unless another capture of the table has such an event.
-- `name` identifies the capture, and a second call with the same name replaces it.
+- `name` identifies the capture, and a second call with the same name replaces it. That call must not omit `columns`.
 - `condition`, `changed`, `except_columns`, `projection`, `old_values` and `unchanged_updates` need the extension.
 - `subject_column`, `header_columns`, `version_column` and `dataschema` need it too.
 - `on_key_change`, `truncate_event`, `replicated` and `on_drift` must keep their defaults';

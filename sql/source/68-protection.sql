@@ -14,10 +14,11 @@ DECLARE
 BEGIN
     FOR kind IN
         SELECT k.name, class.relpersistence <> 't' AND EXISTS (
-                   SELECT FROM pg_trigger t WHERE t.tgrelid = target AND t.tgname ~ k.trigger AND t.tgparentid = 0)
+                   SELECT FROM pg_trigger t JOIN pg_proc p ON p.oid = t.tgfoid
+                   WHERE t.tgrelid = target AND t.tgparentid = 0 AND (t.tgname ~ k.trigger OR p.proname ~ k.function))
                AS is_needed
-        FROM (VALUES ('outbox_uncapture_before_drop'::name, '^outbox_capture_[0-9]+_row$'),
-                     ('outbox_unadopt_before_drop', '^outbox_adopted$')) k (name, trigger)
+        FROM (VALUES ('outbox_uncapture_before_drop'::name, '^outbox_capture_[0-9]+_row$', NULL),
+                     ('outbox_unadopt_before_drop', NULL, '^outbox_adopted_')) k (name, trigger, function)
     LOOP
         FOR existing IN
             SELECT p.oid FROM pg_proc p

@@ -153,7 +153,11 @@ INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'library_version');
 
 -- ---- sql/install/log/tables.sql
 
-INSERT INTO outbox.privileges VALUES ('public', 'SELECT', 'position', NULL, '1.2.0');
+COMMENT ON SEQUENCE outbox.position IS 'no event has a higher position than this; outbox.last_position() is exact';
+CREATE FUNCTION outbox.last_position() RETURNS bigint LANGUAGE c VOLATILE AS 'MODULE_PATHNAME', 'outbox_last_position';
+COMMENT ON FUNCTION outbox.last_position() IS 'the highest position that was drawn or skipped, or null before the first';
+INSERT INTO outbox.privileges
+VALUES ('public', 'SELECT', 'position', NULL, '1.2.0'), ('public', 'EXECUTE', 'last_position', NULL, '2.1.0');
 
 -- ---- sql/update/identity.sql
 
@@ -165,6 +169,26 @@ UPDATE outbox.identity SET version = '2.1.0' WHERE version = '2.0.0';
 CALL outbox.fix_settings('outbox.not_armed_because');
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{arm, disarm}'::name[]);
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'not_armed_because'), ('monitor', 'SELECT', 'identity');
+
+-- ---- sql/install/log/lineage.sql
+
+CREATE OR REPLACE FUNCTION outbox.branch_lineage() RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (SELECT FROM outbox.identity i
+               WHERE i.database <> 0 AND coalesce(i.version, '1.0.0') ~ '^1[.][0-3][.]') THEN
+        PERFORM outbox.record_earlier_lineage();
+    END IF;
+    -- By disarming and arming a new outbox, the operator says that it continues an earlier one: see docs/ha.md.
+    IF outbox.last_position() IS NULL
+       AND ARRAY(SELECT i.database FROM outbox.identity i WHERE i.database <> 0)
+           = ARRAY(SELECT d.oid FROM pg_database d WHERE d.datname = current_database()) THEN
+        INSERT INTO outbox.lineage (database) VALUES (outbox.own_name());
+    END IF;
+    INSERT INTO outbox.lineage SELECT * FROM outbox.parted_lineage();
+    DELETE FROM outbox.lineage WHERE inherited_until IS NULL;
+    PERFORM outbox.record_name();
+END $$;
 
 -- ---- sql/install/log/snapshots.sql
 
@@ -281,6 +305,82 @@ SELECT 'public', 'EXECUTE', unnest('{adoption_check, adoption_complaint, adoptio
 -- ---- sql/install/enqueue/adopt_trigger.sql
 
 CALL outbox.fix_settings('outbox.adoption_marking');
+CREATE OR REPLACE FUNCTION outbox.adoption_body("table" regclass, call text, condition text, mark text)
+RETURNS text LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    -- A call has these words even if it does not use the table's columns of the same names.
+    own_words CONSTANT text := '[( ](payload(_text|_bytes){0,1}|aggregate_(type|id)|event_(type|id)|occurred_at|'
+                               'not_before|headers|content_type|subject) => |NULL, NULL[)][)][.]headers::jsonb';
+    cast_to_text CONSTANT text := '[( ]([(](("[^"]*")+|[a-z0-9_]+)[)]|("[^"]*")+|[a-z0-9_]+)::text';
+    arguments text := regexp_replace(call, own_words, ' ', 'g');
+    clauses text := condition;
+    columns text := outbox.adoption_columns("table", arguments || ' ' || condition);
+    used text;
+    key text;
+    copied_key text;
+    marking text;
+    copied_marking text;
+BEGIN
+    IF mark <> '' THEN
+        SELECT string_agg(format('r.%1$I = NEW.%1$I', a.attname), ' AND '),
+               string_agg(format('r.%1$I = ($1).%1$I', a.attname), ' AND ') INTO key, copied_key
+        FROM pg_index i JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = ANY (i.indkey)
+        WHERE i.indrelid = "table" AND i.indisprimary;
+        IF key IS NULL THEN
+            RAISE object_not_in_prerequisite_state USING MESSAGE = format('table %s has no primary key', "table"),
+                HINT = 'Add a primary key, or pass mark => '''' to leave forwarded rows unchanged.';
+        END IF;
+        marking := format('IF FOUND THEN %s; END IF;', outbox.adoption_marking("table", mark, key));
+        copied_marking := format('IF outbox_rows > 0 THEN EXECUTE %L || outbox_table || %L USING NEW; END IF;',
+            CASE mark WHEN 'delete' THEN 'DELETE FROM ' ELSE 'UPDATE ' END,
+            ' r' || CASE mark WHEN 'delete' THEN '' ELSE ' SET ' || mark END || ' WHERE ' || copied_key);
+        clauses := concat_ws(' ', condition, mark, key);
+    END IF;
+    SELECT string_agg(format('NEW.%1$s::%2$I AS %1$s', c.name,
+                             CASE WHEN c.type IN ('text', 'varchar') AND typed.name IS NULL THEN 'anyelement'
+                                  ELSE c.type END), ', ' ORDER BY c.number) INTO used
+    FROM outbox.adoption_named_columns("table", arguments || ' ' || clauses) c
+    LEFT JOIN outbox.adoption_named_columns(
+        "table", regexp_replace(arguments, cast_to_text, ' ', 'g') || ' ' || clauses) typed ON typed.number = c.number;
+    RETURN format($body$#variable_conflict use_column
+DECLARE
+    outbox_table text := TG_RELID::regclass;
+    outbox_rows bigint;
+BEGIN
+    -- A partition may have the trigger from an ancestor.
+    IF outbox_table <> %1$L THEN
+        -- pg_restore -j can create that trigger before it has filled the partitions.
+        IF current_setting('row_security') = 'off' AND current_setting('application_name') = 'pg_restore'
+           AND pg_partition_root(TG_RELID) <> TG_RELID THEN
+            RETURN NULL;
+        END IF;
+        outbox_table := coalesce((SELECT a.relid FROM pg_partition_ancestors(TG_RELID) a
+                                  WHERE (SELECT t.tgparentid = 0 FROM pg_trigger t
+                                         WHERE t.tgrelid = a.relid AND t.tgname = TG_NAME)), TG_RELID::regclass);
+    END IF;
+    IF outbox_table = %1$L THEN
+        -- Because this statement names the table, it is planned again when a column changes its type.
+        PERFORM %2$s FROM (SELECT %3$s) r WHERE (%4$s) AND %1$L::regclass IS NOT NULL;
+        %5$s
+        RETURN NULL;
+    END IF;
+    -- The trigger was copied to another table, or the table was renamed. No plan can be kept for that table.
+    IF NOT pg_has_role((SELECT c.relowner FROM pg_class c WHERE c.oid = TG_RELID), current_user, 'MEMBER') THEN
+        RAISE insufficient_privilege USING MESSAGE = format('table %%s was not adopted by its owner', outbox_table),
+            HINT = 'Drop the trigger, and call outbox.adopt() as the owner.';
+    END IF;
+    EXECUTE %6$L USING NEW;
+    GET DIAGNOSTICS outbox_rows = ROW_COUNT;
+    %7$s
+    RETURN NULL;
+    -- This never runs. It records for outbox.health() which columns are used, and their types at the adoption.
+    PERFORM %8$s;
+END$body$, "table", call, columns, condition, marking,
+        format('SELECT %s FROM (SELECT %s) r WHERE %s',
+               call, regexp_replace(columns, '(^|, )NEW[.]', E'\\1($1).', 'g'), condition),
+        copied_marking, coalesce(used, 'NULL'));
+END $$;
 CALL outbox.fix_settings('outbox.adoption_body');
 CALL outbox.fix_settings('outbox.adoption_install');
 INSERT INTO outbox.privileges
@@ -290,8 +390,219 @@ SELECT 'public', 'EXECUTE', unnest('{adoption_named_columns, adoption_body}'::na
 
 -- ---- sql/install/enqueue/adopt.sql
 
+CREATE OR REPLACE FUNCTION outbox.adopt(
+    "table" regclass, preset text DEFAULT NULL,
+    aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL, payload text DEFAULT NULL,
+    event_id text DEFAULT NULL, occurred_at text DEFAULT NULL, not_before text DEFAULT NULL, headers text DEFAULT NULL,
+    content_type text DEFAULT NULL, subject text DEFAULT NULL,
+    condition text DEFAULT NULL, backlog text DEFAULT NULL, sort text DEFAULT NULL, mark text DEFAULT NULL)
+RETURNS bigint LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    known record;
+    has_condition boolean := condition IS NOT NULL;
+    owner name;
+    missing text;
+    call text;
+    taking text;
+    marking text;
+    deadline timestamptz := clock_timestamp() + nullif(current_setting('lock_timeout'), '0')::interval;
+    taken bigint;
+    selected bigint;
+    marked bigint;
+    is_known boolean;
+    expiry text;
+BEGIN
+    PERFORM set_config('lc_monetary', outbox.money_locale(), true);
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE active_sql_transaction USING MESSAGE = 'outbox.adopt() needs the isolation level READ COMMITTED',
+            HINT = 'With an older snapshot it would miss rows that were committed while it waited for the lock.';
+    END IF;
+    IF EXISTS (SELECT FROM outbox.adoptions a WHERE a."table" = "table") THEN
+        RAISE duplicate_object USING MESSAGE = format('table %s is adopted already', "table"), HINT = 'outbox.unadopt() ends that.';
+    END IF;
+    PERFORM outbox.citus_refuse("table");
+    -- Its owner can give a column a type with casts of its own, which would run with a superuser's rights here and in the trigger.
+    SELECT r.rolname INTO owner FROM pg_class c JOIN pg_roles r ON r.oid = c.relowner
+    WHERE c.oid = "table" AND NOT r.rolsuper AND (SELECT s.rolsuper FROM pg_roles s WHERE s.rolname = current_user);
+    IF owner IS NOT NULL THEN
+        RAISE insufficient_privilege USING MESSAGE = format('a superuser can''t adopt table %s of role "%s"', "table", owner),
+            DETAIL = 'The table''s owner could make the trigger run its own code as a superuser.',
+            HINT = format('Adopt it as its owner: SELECT outbox.grant_producer(%L); SET ROLE %I.', owner, owner);
+    END IF;
+    -- The same holds for a member of the owner's role, which may have further rights.
+    SELECT r.rolname INTO owner FROM pg_class c JOIN pg_roles r ON r.oid = c.relowner
+    WHERE c.oid = "table" AND pg_has_role(r.oid, 'MEMBER') AND NOT pg_has_role(r.oid, current_user, 'MEMBER');
+    IF owner IS NOT NULL THEN
+        RAISE insufficient_privilege USING MESSAGE = format('role "%s" can''t adopt table %s of role "%s"', current_user, "table", owner),
+            DETAIL = 'The table''s owner could make the trigger run its own code with the adopter''s rights.',
+            HINT = format('Adopt it as its owner, which must be a producer: SET ROLE %I.', owner);
+    END IF;
+    known := outbox.adoption_preset("table", preset);
+    IF preset IS NOT NULL THEN
+        aggregate_type := coalesce(aggregate_type, known.aggregate_type);
+        aggregate_id := coalesce(aggregate_id, known.aggregate_id);
+        event_type := coalesce(event_type, known.event_type);
+        payload := coalesce(payload, known.payload);
+        event_id := coalesce(event_id, known.event_id);
+        occurred_at := coalesce(occurred_at, known.occurred_at);
+        not_before := coalesce(not_before, known.not_before);
+        content_type := coalesce(content_type, known.content_type);
+        condition := coalesce(condition, known.condition);
+        sort := coalesce(sort, known.sort);
+        mark := coalesce(mark, known.mark);
+    END IF;
+    SELECT string_agg(name, ', ') INTO missing
+    FROM (VALUES ('aggregate_type', aggregate_type), ('aggregate_id', aggregate_id), ('event_type', event_type), ('payload', payload)) v(name, expression)
+    WHERE expression IS NULL;
+    IF missing IS NOT NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('cannot determine %s for the rows of %s', missing, "table"),
+            DETAIL = CASE WHEN preset IS NULL THEN ''
+                     ELSE format('A table of preset "%s" has columns named %s.', preset, array_to_string(known.required, ', ')) END,
+            HINT = 'Pass these arguments as SQL expressions over the table''s columns.';
+    END IF;
+    IF preset IN ('masstransit', 'wolverine') AND mark = 'delete' AND NOT has_condition THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('preset "%s" needs a condition', preset),
+            DETAIL = 'The table has commands as well as events. A forwarded row is deleted, and never reaches the bus.',
+            HINT = format('Name the messages that move in a condition, as docs/reference/frameworks.md shows. '
+                          'To move commands too, pass condition => %L.', coalesce(condition, 'true'));
+    END IF;
+    call := outbox.adoption_call("table", aggregate_type, aggregate_id, event_type, payload, event_id, occurred_at, not_before, headers, content_type, subject);
+    -- Wolverine deletes an expired row without sending it. So such a row is marked, but makes no event.
+    expiry := CASE preset WHEN 'wolverine' THEN outbox.adoption_column("table", 'deliverby') END;
+    IF expiry IS NOT NULL THEN
+        call := format('CASE WHEN (%s <= clock_timestamp()) IS NOT TRUE THEN %s END', expiry, call);
+    END IF;
+    PERFORM outbox.adoption_advise("table", preset, condition IS NOT DISTINCT FROM known.condition);
+    IF preset = 'ef-core' THEN
+        PERFORM outbox.adoption_advise_ef_core("table", event_id IS NOT DISTINCT FROM known.event_id,
+                                               aggregate_id IS DISTINCT FROM known.aggregate_id);
+    END IF;
+    condition := coalesce(condition, 'true');
+    is_known := backlog IS NOT NULL OR coalesce(known.sure, condition <> 'true');
+    backlog := format('(%s) AND (%s)', condition, coalesce(backlog, 'true'));
+
+    -- A writer may hold an aggregate of the backlog while it waits for the table. Then it goes first.
+    FOR tries_left IN REVERSE 99..0 LOOP
+        DECLARE
+            has_table boolean := false;
+            violated text;
+        BEGIN
+            -- Waits for whoever has written, or has claimed rows FOR UPDATE to publish them, and lets nobody do so until
+            -- the commit, readers excepted: who wrote before is seen below, who writes afterwards has the trigger.
+            PERFORM outbox.lock_table("table", 'EXCLUSIVE');
+            has_table := true;
+            IF NOT is_known THEN
+                EXECUTE format('SELECT count(*) FROM (SELECT FROM %s LIMIT 1) r', "table") INTO taken;
+                IF taken > 0 THEN
+                    RAISE invalid_parameter_value USING
+                        MESSAGE = format('cannot determine which rows of %s are not published yet', "table"),
+                        HINT = 'Pass a condition as backlog. ''false'' skips the unpublished rows too, and ''true'' '
+                               'repeats the published ones. For Debezium, see docs/reference/frameworks.md.';
+                END IF;
+            END IF;
+            IF sort IS NULL THEN
+                EXECUTE format('SELECT count(*) FROM (SELECT FROM %s r WHERE %s LIMIT 2) r', "table", backlog) INTO taken;
+                IF taken > 1 THEN
+                    RAISE invalid_parameter_value USING
+                        MESSAGE = format('cannot determine the order of the unpublished rows of %s', "table"),
+                        DETAIL = 'A table returns its rows in no particular order.',
+                        HINT = 'Pass the columns that tell it as sort. If no order matters, pass sort => ''ctid''.';
+                END IF;
+            END IF;
+            taking := format(
+                'SELECT count(e) FROM (SELECT %s AS e FROM (SELECT r.* FROM %s r WHERE %s ORDER BY %s) r) e',
+                call, "table", backlog, coalesce(sort, 'ctid'));
+            marking := outbox.adoption_marking("table", mark, backlog);
+            -- Expired rows are marked too, but don't count as taken.
+            IF expiry IS NOT NULL THEN
+                EXECUTE format('SELECT count(*) FROM %s r WHERE %s', "table", backlog) INTO selected;
+            END IF;
+            taken := outbox.count_giving_way(taking);
+            SELECT outbox.count_giving_way(marking) INTO marked WHERE marking IS NOT NULL;
+            IF marked > coalesce(selected, taken) THEN
+                RAISE invalid_parameter_value USING
+                    MESSAGE = format('the backlog of table %s changed while it was enqueued', "table"),
+                    DETAIL = 'Some rows would be marked as forwarded without an event.',
+                    HINT = 'Let condition and backlog depend only on the row. Use now() instead of clock_timestamp().';
+            END IF;
+            EXIT;
+        EXCEPTION WHEN unique_violation THEN
+            -- The refusal of an event names no constraint.
+            GET STACKED DIAGNOSTICS violated = CONSTRAINT_NAME;
+            IF violated <> '' THEN
+                RAISE;
+            END IF;
+            RAISE unique_violation USING
+                MESSAGE = format('different rows in the backlog of table %s have the same event id', "table"),
+                DETAIL = format('Only one of them could be published: %s.', SQLERRM),
+                HINT = 'Delete the rows that only repeat another one, or pass event_id => ''gen_random_uuid()''. '
+                       'New rows then get random ids too.';
+        WHEN deadlock_detected THEN
+            IF NOT has_table THEN
+                RAISE;
+            ELSIF tries_left = 0 OR clock_timestamp() > deadline THEN
+                RAISE deadlock_detected USING MESSAGE = format('could not enqueue the backlog of table %s', "table"),
+                    DETAIL = 'Transactions that held its aggregates or rows kept waiting for this one.',
+                    HINT = 'Repeat the call in a transaction of its own, when the application is quieter or paused.';
+            END IF;
+            PERFORM pg_sleep(0.1);
+        END;
+    END LOOP;
+
+    PERFORM outbox.adoption_install("table", call, condition, mark,
+        format('forwards rows to outbox, preset "%s", since epoch %s, after a backlog of %s', coalesce(preset, ''),
+               floor(extract(epoch FROM clock_timestamp())), taken));
+    RETURN taken;
+END $$;
 CALL outbox.fix_settings('outbox.adopt');
+CREATE OR REPLACE FUNCTION outbox.unadopt("table" regclass)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own_function oid;
+    unused regprocedure;
+BEGIN
+    SELECT a.function INTO own_function FROM outbox.adoptions a WHERE a."table" = "table";
+    IF NOT FOUND THEN
+        RAISE undefined_object USING MESSAGE = format('table %s is not adopted', "table"), HINT = 'SELECT * FROM outbox.adoptions lists the adopted tables.';
+    END IF;
+    -- Citus refuses to drop the function after it has dropped the shards' triggers in parallel.
+    PERFORM set_config('citus.multi_shard_modify_mode', 'sequential', true)
+    FROM outbox.citus_tables() t WHERE t.relid = "table" AND NOT t.is_local;
+    PERFORM outbox.lock_table("table", 'ACCESS EXCLUSIVE');
+    -- The setting is for the extension's outbox.refuse_drop().
+    PERFORM set_config('outbox_drop.is_meant', 'on', true);
+    EXECUTE format('DROP TRIGGER %I ON %s',
+                   (SELECT min(t.tgname::text) FROM pg_trigger t WHERE t.tgrelid = "table" AND t.tgfoid = own_function),
+                   "table");
+    PERFORM set_config('outbox_drop.is_meant', 'off', true);
+    PERFORM outbox.protect_table("table");
+    -- A copy of the trigger on another table still needs the function. A dropped table of this name may have left
+    -- its own, and outbox.health() would take that for a lost adoption.
+    FOR unused IN
+        SELECT p.oid FROM pg_proc p
+        WHERE p.proname LIKE E'outbox\\_adopted\\_%' AND NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgfoid = p.oid)
+          AND (p.oid = own_function OR pg_has_role(p.proowner, 'USAGE')
+               AND has_schema_privilege(p.pronamespace, 'USAGE')
+               AND strpos(p.prosrc, format('IF outbox_table <> %L THEN', "table")) > 0)
+    LOOP
+        EXECUTE format('DROP FUNCTION %s', unused);
+    END LOOP;
+END $$;
 CALL outbox.fix_settings('outbox.unadopt');
+CREATE OR REPLACE VIEW outbox.adoptions AS
+SELECT t.tgrelid::pg_catalog.regclass AS "table",
+       nullif(substring(c.comment FROM 'preset "([a-z-]*)"'), '') AS preset,
+       pg_catalog.to_timestamp(substring(c.comment FROM E'since epoch (\\d{1,11})')::bigint) AS since,
+       substring(c.comment FROM E'a backlog of (\\d{1,18})')::bigint AS backlog,
+       p.proowner::pg_catalog.regrole AS adopted_by,
+       p.oid::pg_catalog.regprocedure AS function,
+       t.tgenabled IN ('O', 'A') AS enabled
+FROM pg_catalog.pg_trigger t
+JOIN pg_catalog.pg_proc p ON p.oid = t.tgfoid
+CROSS JOIN LATERAL (SELECT pg_catalog.obj_description(t.oid, 'pg_trigger')) c(comment)
+WHERE NOT t.tgisinternal AND t.tgparentid = 0 AND p.proname LIKE E'outbox\\_adopted\\_%';
 COMMENT ON COLUMN outbox.adoptions.table IS 'the adopted table';
 COMMENT ON COLUMN outbox.adoptions.preset IS 'the preset that it was adopted with';
 COMMENT ON COLUMN outbox.adoptions.since IS 'when it was adopted';
@@ -304,6 +615,52 @@ INSERT INTO outbox.privileges VALUES ('producer', 'SELECT', 'adoptions'), ('moni
 
 -- ---- sql/install/enqueue/adopt_health.sql
 
+CREATE OR REPLACE FUNCTION outbox.adoption_name_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+#variable_conflict use_column
+DECLARE
+    identifier CONSTANT text := '("([^"]|"")+"|[a-z_][a-z0-9_]*)';
+BEGIN
+    RETURN QUERY
+        WITH recorded AS MATERIALIZED (
+            SELECT p.oid, p.proowner, parse_ident(replace(m[1], $q$''$q$, $q$'$q$))::name[] AS name
+            FROM pg_proc p,
+                 regexp_matches(p.prosrc, format('IF outbox_table <> ''(%1$s[.]%1$s)'' THEN', identifier)) m
+            WHERE p.proname LIKE E'outbox\\_adopted\\_%'
+        )
+        SELECT 'adoption_outdated',
+               format('table %s has the name of an adopted table, but its rows are not forwarded', c.oid::regclass),
+               format('As role %s, run %s and in the same transaction adopt each table whose rows you still want '
+                      'forwarded, with the missed rows as backlog.', f.proowner::regrole,
+                      coalesce((SELECT string_agg(format('SELECT outbox.unadopt(%L);', a."table"), ' ')
+                                FROM outbox.adoptions a WHERE a.function = f.oid),
+                               format('DROP FUNCTION %s;', f.oid::regprocedure)))
+        FROM recorded f
+        JOIN pg_namespace n ON n.nspname = f.name[1]
+        JOIN pg_class c ON c.relnamespace = n.oid AND c.relname = f.name[2] AND c.relkind IN ('r', 'p')
+        WHERE NOT EXISTS (SELECT FROM pg_trigger t JOIN pg_proc p ON p.oid = t.tgfoid
+                          WHERE t.tgrelid = c.oid AND starts_with(p.proname, 'outbox_adopted_'));
+END $$;
+CREATE OR REPLACE FUNCTION outbox.adoption_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+        SELECT 'adoption_disabled',
+               format('the trigger of table %s is disabled, so its rows are not forwarded', a."table"),
+               format('As role %s, run ALTER TABLE %2$s ENABLE TRIGGER %3$I; to forward the missed rows, run '
+                      'SELECT outbox.unadopt(%2$L); and adopt the table again with those rows as backlog. '
+                      'They then arrive after newer rows.',
+                      c.relowner::regrole, a."table", t.tgname)
+        FROM outbox.adoptions a JOIN pg_class c ON c.oid = a."table"
+        JOIN pg_trigger t ON t.tgrelid = c.oid AND t.tgfoid = a.function
+        WHERE NOT a.enabled;
+    -- Planning these would slow outbox.health() down for those who adopt nothing.
+    IF EXISTS (SELECT FROM pg_proc p WHERE p.proname LIKE E'outbox\\_adopted\\_%') THEN
+        RETURN QUERY SELECT * FROM outbox.adoption_column_findings();
+        RETURN QUERY SELECT * FROM outbox.adoption_name_findings();
+    END IF;
+END $$;
 CALL outbox.declare_reason('adoption_disabled', 'critical', found_by => 'outbox.adoption_findings',
     section => 'Adoption disabled', meaning => 'an adopted table''s rows are not forwarded',
     remedy => 'Enable the trigger outbox_adopted.');
@@ -474,13 +831,26 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
 
 -- ---- sql/install/relay/audit.sql
 
+CREATE OR REPLACE FUNCTION outbox.audit_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_column
+DECLARE
+    most CONSTANT integer := 1000;
+    passed bigint[];
+BEGIN
+    passed := ARRAY(SELECT r.position FROM (SELECT d.position, d.last_error FROM outbox.delivery d WHERE d.state <> 'd' AND d.state = 'r' LIMIT most) r
+                    WHERE starts_with(r.last_error, 'outbox relay: the watermark had passed'));
+    passed := passed || ARRAY(SELECT outbox.passed_positions((SELECT max(w.position) FROM outbox.watermark w), most));
+    RETURN QUERY
+        SELECT 'events_unacknowledged', format('%s events were skipped without an acknowledgement; the first has position %s',
+                   concat(CASE WHEN count(*) >= most THEN 'at least ' END, count(DISTINCT p)), min(p)), NULL::text
+        FROM unnest(passed) p HAVING count(*) > 0;
+END $$;
+COMMENT ON FUNCTION outbox.audit_findings() IS 'events that the watermark has passed without an acknowledgement, for outbox.health()';
 CALL outbox.declare_reason('events_unacknowledged', 'warning', found_by => 'outbox.audit_findings',
     section => 'Events without acknowledgement', meaning => 'relays have skipped events without an acknowledgement',
     remedy => 'No action is needed: a relay sends these events. They may arrive after later events of their '
               'aggregates.');
-CALL outbox.declare_reason('sequence_altered', 'critical', found_by => 'outbox.audit_findings',
-    section => 'Sequence altered', meaning => 'the sequence outbox.position was altered, so enqueueing may fail',
-    remedy => 'ALTER SEQUENCE outbox.position INCREMENT 1 CACHE 1 NO CYCLE; -- Run it as a superuser.');
 
 -- ---- sql/install/relay/streams.sql
 
@@ -668,6 +1038,10 @@ VALUES ('reader', 'SELECT', 'sent_payloads', '1.3.0');
 
 -- ---- sql/install/verify/stream_losses.sql
 
+CREATE OR REPLACE FUNCTION outbox.log_is_in_use() RETURNS boolean
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT outbox.last_position() IS NOT NULL AND outbox.not_armed_because() IS NULL
+$$;
 COMMENT ON COLUMN outbox.former_marks.stream IS 'the JetStream stream';
 COMMENT ON COLUMN outbox.former_marks.to_position IS
 'the stream has acknowledged no event above this position; null if unknown';
@@ -676,6 +1050,11 @@ COMMENT ON COLUMN outbox.former_marks.sequence IS 'the highest sequence that the
 COMMENT ON COLUMN outbox.former_marks.refilled IS 'whether a relay has yet to move the mark past a repair';
 COMMENT ON COLUMN outbox.former_marks.absent IS 'whether it did not exist at the last look';
 COMMENT ON COLUMN outbox.former_marks.absent_since IS 'when it was first found absent';
+CREATE OR REPLACE VIEW outbox.absence_losses AS
+SELECT m.stream, m.life, coalesce(m.absent_since, pg_catalog.now()) AS noticed_at,
+       'it does not exist, and is no longer in use'::text AS evidence,
+       coalesce(m.to_position, outbox.last_position(), 0) AS to_position
+FROM outbox.former_marks m WHERE m.absent;
 COMMENT ON COLUMN outbox.absence_losses.stream IS 'the JetStream stream';
 COMMENT ON COLUMN outbox.absence_losses.to_position IS
 'the highest position that may be lost';
@@ -689,6 +1068,50 @@ COMMENT ON COLUMN outbox.stream_losses.evidence IS 'what the relay saw the last 
 COMMENT ON COLUMN outbox.stream_losses.to_position IS 'the stream''s events up to this position are concerned';
 COMMENT ON COLUMN outbox.stream_losses.unverifiable IS 'how many of them the last verify could not judge; null before a verify';
 COMMENT ON COLUMN outbox.stream_losses.remedy IS 'the call that verifies and repairs them';
+CREATE OR REPLACE FUNCTION outbox.save_mark(
+    stream text, life bigint, sequence bigint, named_sequence bigint, named_id text, witness_sequence bigint, witness_ns bigint, created_ns bigint,
+    followed_refill boolean, loss text, was_absent boolean, absent boolean)
+RETURNS boolean LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    IF NOT EXISTS (SELECT FROM outbox.stream_mark m WHERE m.stream = stream) THEN
+        -- A sidecar hands its marks on to its successor, also before the first event.
+        IF sequence = 0 AND loss = '' AND NOT outbox.log_is_in_use() AND NOT EXISTS (TABLE outbox.bridge_source) THEN
+            UPDATE outbox.stream_first_look f SET created_ns = created_ns WHERE f.stream = stream;
+            IF NOT FOUND THEN
+                INSERT INTO outbox.stream_first_look VALUES (stream, created_ns);
+            END IF;
+            RETURN true;
+        END IF;
+        WITH seen AS (DELETE FROM outbox.stream_first_look f WHERE f.stream = stream RETURNING f.had_consumers)
+        INSERT INTO outbox.stream_mark (stream, life, had_consumers)
+        SELECT stream, life, bool_or(s.had_consumers) FROM seen s
+        ON CONFLICT DO NOTHING;
+    END IF;
+    IF loss <> '' THEN
+        UPDATE outbox.stream_mark m SET life = life + 1, sequence = 0, named_sequence = 0, witness_sequence = 0, absent = false WHERE m.stream = stream AND m.life = life;
+        IF NOT FOUND THEN
+            RETURN false;
+        END IF;
+        -- The log itself could be locked, and a relay must not wait for that.
+        INSERT INTO outbox.stream_loss (stream, life, evidence, to_position) VALUES (stream, life, loss, coalesce(outbox.last_position(), 0))
+        -- A sidecar may have taken over a loss with this number.
+        ON CONFLICT ON CONSTRAINT stream_loss_pkey DO UPDATE SET to_position = excluded.to_position, runs = '{}';
+        life := life + 1;
+    END IF;
+    -- Another relay may know more.
+    UPDATE outbox.stream_mark m SET sequence = greatest(m.sequence, sequence), refilled = m.refilled AND NOT followed_refill,
+        absent = CASE WHEN absent <> was_absent THEN absent ELSE m.absent END,
+        absent_since = CASE WHEN absent AND NOT m.absent THEN clock_timestamp() ELSE m.absent_since END,
+        to_position = CASE WHEN sequence > m.sequence OR absent AND NOT m.absent
+                           THEN outbox.last_position() ELSE m.to_position END,
+        named_sequence = greatest(m.named_sequence, named_sequence), named_id = CASE WHEN named_sequence > m.named_sequence THEN named_id ELSE m.named_id END,
+        witness_sequence = greatest(m.witness_sequence, witness_sequence),
+        witness_ns = CASE WHEN witness_sequence > m.witness_sequence THEN witness_ns ELSE m.witness_ns END,
+        created_ns = CASE WHEN witness_sequence >= m.witness_sequence THEN created_ns ELSE m.created_ns END
+    WHERE m.stream = stream AND m.life = life;
+    RETURN FOUND;
+END $$;
 CALL outbox.declare_reason('stream_lost_events', 'critical', found_by => 'outbox.stream_loss_findings',
     section => 'Stream lost events', meaning => 'a stream was recreated, has reverted, or is gone and out of use',
     remedy => 'SELECT * FROM outbox.verify(repair => true); -- First prepare the readers, see docs/recovery.md. '
@@ -740,6 +1163,29 @@ SELECT 'producer', 'EXECUTE', unnest('{lock_table, lock_table_tree}'::name[]), '
 
 -- ---- sql/install/capture/rules.sql
 
+CREATE OR REPLACE FUNCTION outbox.rule_definition(arguments bytea)
+RETURNS jsonb LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    zero       CONSTANT bytea := decode('00', 'hex');
+    flags      CONSTANT text[] := '{old_values, unchanged_updates, split_key_changes, replicated, fail_on_drift,
+                                    warn_on_drift, any_event, warns, partitioned, was_unique}';
+    definition jsonb;
+BEGIN
+    definition := jsonb_strip_nulls(convert_from(rtrim(substr(arguments, position(zero IN arguments) + 1), zero),
+                                                 getdatabaseencoding())::jsonb) - '{id, target}'::text[];
+    PERFORM jsonb_object(ARRAY(SELECT jsonb_array_elements_text(definition -> 'header_names')),
+                         ARRAY(SELECT jsonb_array_elements_text(definition -> 'header_columns')));
+    IF definition ?& '{name, aggregate_type, key_columns}' AND NOT EXISTS (
+        SELECT FROM jsonb_each(definition) e
+        WHERE jsonb_typeof(e.value) <> CASE WHEN e.key ~ '(columns|names|roles)$' THEN 'array'
+                                            WHEN e.key = ANY (flags) THEN 'boolean' ELSE 'string' END
+           OR e.value @? 'strict $[*] ? (@.type() != "string" && @.type() != "null")') THEN
+        RETURN definition;
+    END IF;
+    RETURN NULL;
+EXCEPTION WHEN data_exception OR program_limit_exceeded OR statement_too_complex THEN
+    RETURN NULL;
+END $$;
 COMMENT ON COLUMN outbox.rule_triggers.oid IS 'the trigger''s OID';
 COMMENT ON COLUMN outbox.rule_triggers.target IS 'the table that has the trigger';
 COMMENT ON COLUMN outbox.rule_triggers.kind IS 'capture or guard';
@@ -752,6 +1198,139 @@ COMMENT ON COLUMN outbox.rules.target IS 'the captured or guarded table';
 COMMENT ON COLUMN outbox.rules.name IS 'its name';
 COMMENT ON COLUMN outbox.rules.definition IS 'what outbox.capture() or outbox.guard() was told';
 COMMENT ON COLUMN outbox.rules.carrier IS 'the trigger that has the definition; null if it is still in a table';
+CREATE OR REPLACE FUNCTION outbox.rule_drop_triggers(kind text, rule_id bigint, target regclass)
+RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    t record;
+BEGIN
+    -- This is for outbox.refuse_drop().
+    PERFORM set_config('outbox_drop.is_meant', 'on', true);
+    FOR t IN SELECT g.tgname, r.target FROM outbox.rule_triggers r JOIN pg_trigger g ON g.oid = r.oid
+             WHERE r.kind = $1 AND r.id IS NOT DISTINCT FROM $2
+               AND r.target = ANY (ARRAY(SELECT outbox.rule_tables($3)))
+    LOOP
+        EXECUTE format('DROP TRIGGER IF EXISTS %I ON %s', t.tgname, t.target);
+    END LOOP;
+    PERFORM set_config('outbox_drop.is_meant', 'off', true);
+END $$;
+CREATE OR REPLACE FUNCTION outbox.rule_virtual_column(target regclass, definition jsonb)
+RETURNS text LANGUAGE sql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+    SELECT min(a.attname::text) FROM pg_attribute a
+    WHERE a.attrelid = $1 AND a.attgenerated = 'v'
+      AND ($2 -> 'key_columns' ? a.attname OR $2 -> 'changed_columns' ? a.attname
+           OR NOT $2 ? 'any_event' AND a.attname IN (SELECT outbox.capture_columns($1, $2)))
+$$;
+CREATE FUNCTION outbox.capture_check_replacement(former outbox.rules, settings jsonb)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    given CONSTANT jsonb := jsonb_strip_nulls(settings);
+    omitted text;
+    exposed text;
+BEGIN
+    SELECT string_agg(o.argument, ', ') INTO omitted
+    FROM (SELECT k FROM unnest('{insert_event, update_event, delete_event}'::text[]) k
+          WHERE former.definition ? k AND NOT given ? k
+          UNION ALL
+          SELECT k FROM unnest('{columns, except_columns, projection}'::text[]) k
+          WHERE former.definition ? k AND NOT given ?| '{columns, except_columns, projection}'
+          UNION ALL
+          SELECT 'condition' WHERE NOT given ? 'condition' AND EXISTS (
+              SELECT FROM outbox.capture_code(former.target, former.id, former.definition) c WHERE c.use = 'condition')
+    ) o (argument);
+    SELECT string_agg(quote_ident(c), ', ') INTO exposed
+    FROM (SELECT outbox.capture_columns(former.target, given)
+          EXCEPT SELECT outbox.capture_columns(former.target, former.definition)
+          -- These are the columns that the call names.
+          EXCEPT SELECT outbox.capture_columns(former.target, '{"columns": []}' || given)) e (c);
+    IF omitted IS NOT NULL OR exposed IS NOT NULL THEN
+        RAISE duplicate_object USING
+            MESSAGE = format('capture "%s" of table %s exists with other arguments', former.name, former.target),
+            DETAIL = coalesce('This call omits ' || omitted, 'This call would also publish ' || exposed) || '.',
+            HINT = format('Repeat the arguments that outbox.captures shows. To add a capture, give it a name. '
+                          'To do without them, first run SELECT outbox.uncapture(%L, %L);', former.target, former.name);
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.capture_check_replacement IS
+'fails if a call of outbox.capture() would end events of the capture that it replaces, or publish what that hides';
+CREATE OR REPLACE FUNCTION outbox.rule_save_for(caller oid, kind text, target regclass, name text, settings jsonb)
+RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    rule_id bigint;
+    removed bigint;
+    former  jsonb;
+    virtual text := outbox.rule_virtual_column(target, settings);
+BEGIN
+    IF kind NOT IN ('capture', 'guard') OR target IS NULL OR name IS NULL THEN
+        RAISE EXCEPTION 'arguments are missing' USING ERRCODE = 'null_value_not_allowed';
+    END IF;
+    -- Settings for an oid that is still unused would apply to somebody's later table.
+    IF NOT coalesce(pg_has_role(caller, (SELECT c.relowner FROM pg_class c WHERE c.oid = target), 'USAGE'), settings IS NULL) THEN
+        RAISE EXCEPTION 'must be owner of table %', target USING ERRCODE = 'insufficient_privilege';
+    END IF;
+    IF settings IS NOT NULL AND NOT EXISTS (
+        SELECT FROM pg_proc p WHERE p.pronamespace = 'outbox'::regnamespace AND p.proname = kind
+                                AND has_function_privilege(caller, p.oid, 'EXECUTE')) THEN
+        RAISE EXCEPTION 'permission denied for function outbox.%', kind USING ERRCODE = 'insufficient_privilege';
+    END IF;
+    IF virtual IS NOT NULL THEN
+        RAISE feature_not_supported USING MESSAGE = format('a %s cannot use the virtual column "%s"', kind, virtual),
+            DETAIL = 'Triggers do not get the values of virtual generated columns.',
+            HINT = 'Leave it out, with except_columns if it is only in the payload. Or make it a stored column.';
+    END IF;
+
+    -- Two calls at once would not see each other's triggers.
+    IF EXISTS (SELECT FROM pg_class c WHERE c.oid = target AND c.relkind IN ('r', 'p')) THEN
+        BEGIN
+            PERFORM outbox.lock_table(target, 'SHARE ROW EXCLUSIVE');
+            -- Dropping triggers needs the strongest lock. The error releases the first one.
+            IF EXISTS (SELECT FROM outbox.rules r WHERE r.kind = $2 AND r.target = $3 AND r.name = $4)
+               OR EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3 AND t.for_each_row
+                                                               AND NOT outbox.rule_is_defined($2, t.id, $3)) THEN
+                RAISE SQLSTATE 'OBXUL';
+            END IF;
+        EXCEPTION WHEN SQLSTATE 'OBXUL' THEN
+            PERFORM outbox.lock_table(target, 'ACCESS EXCLUSIVE');
+        END;
+    ELSIF settings IS NOT NULL THEN
+        RAISE wrong_object_type USING MESSAGE = format('%s is not a table', target),
+            HINT = 'Give a table or a partitioned table.';
+    END IF;
+    IF kind = 'capture' AND settings IS NOT NULL THEN
+        PERFORM outbox.capture_check_replacement(r, settings)
+        FROM outbox.rules r WHERE r.kind = $2 AND r.target = $3 AND r.name = $4;
+        PERFORM outbox.check_fit_at_commit(target);
+    END IF;
+    -- The former names of excluded columns stay excluded, because a call cannot give names that the table lacks.
+    SELECT jsonb_agg(f.name) INTO former
+    FROM outbox.rules r, jsonb_array_elements_text(r.definition -> 'former_names') f (name)
+    WHERE r.kind = $2 AND r.target = $3 AND r.name = $4
+      AND NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = $3 AND a.attname = f.name);
+    -- Triggers fire in the order of their ids, and after a dump without data the sequence starts again.
+    SELECT coalesce(max(t.id), 0) INTO rule_id FROM outbox.rule_triggers t WHERE t.kind = $2 AND t.target = $3;
+    removed := outbox.rule_remove(kind, target, name);
+    IF settings IS NULL THEN
+        RETURN removed;
+    END IF;
+    LOOP
+        rule_id := greatest(rule_id + 1, outbox.unused_id(kind || '_settings'));
+        EXIT WHEN array_position(ARRAY(SELECT t.id FROM outbox.rule_triggers t WHERE t.kind = $2), rule_id) IS NULL;
+    END LOOP;
+
+    -- It goes by way of the table, as a restored definition does, until its TRUNCATE trigger exists.
+    EXECUTE format('INSERT INTO outbox.%I OVERRIDING SYSTEM VALUE SELECT (jsonb_populate_record(NULL::outbox.%1$I, $1)).*', kind || '_settings')
+        USING settings || jsonb_build_object('id', rule_id, 'target', target::oid, 'name', name);
+    PERFORM outbox.rule_complete();
+    PERFORM outbox.rule_carry(target);
+    PERFORM outbox.rule_write(r.carrier, r.id, r.definition || jsonb_build_object(
+                'except_columns', (r.definition -> 'except_columns') || former, 'former_names', former))
+    FROM outbox.rules r
+    WHERE r.kind = $2 AND r.target = $3 AND r.id = rule_id AND r.definition ? 'except_columns' AND former IS NOT NULL;
+    -- A stored definition may lack fail_on_drift because that was once the default. So a choice gets a key of its own.
+    PERFORM outbox.rule_write(r.carrier, r.id, r.definition || '{"warn_on_drift": true}')
+    FROM outbox.rules r
+    WHERE r.kind = $2 AND r.target = $3 AND r.id = rule_id AND settings -> 'fail_on_drift' = 'false';
+    RETURN rule_id;
+END $$;
 CALL outbox.fix_settings('outbox.rule_check');
 INSERT INTO outbox.privileges SELECT 'producer', 'EXECUTE',
     unnest('{rule_save, rule_check, rule_primary_key, rule_trigger_prefix}'::name[]);
@@ -765,6 +1344,51 @@ INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'rule_definition', NU
 
 -- ---- sql/install/capture/follow_ddl.sql
 
+CREATE OR REPLACE FUNCTION outbox.rule_rename_column(relid oid, old_name text, new_name text)
+RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    -- A column is renamed in all descendants, and in the tables of a composite type.
+    tables  regclass[] := ARRAY(
+        WITH RECURSIVE d (oid) AS (
+            SELECT relid
+            UNION SELECT c.oid FROM pg_type t JOIN pg_class c ON c.reloftype = t.oid WHERE t.typrelid = relid
+            UNION SELECT i.inhrelid FROM pg_inherits i JOIN d ON i.inhparent = d.oid)
+        SELECT d.oid FROM d);
+    rule    outbox.rules;
+    renamed jsonb;
+    excluded text[];
+BEGIN
+    PERFORM outbox.capture_rename_column(tables, old_name, new_name);
+    FOR rule IN SELECT * FROM outbox.rules r WHERE r.target = ANY (tables)
+    LOOP
+        -- At REPEATABLE READ, this fails if the definition has changed since the snapshot was taken.
+        PERFORM FROM pg_trigger g WHERE g.oid = rule.carrier FOR SHARE;
+        SELECT jsonb_object_agg(e.key, CASE
+            WHEN e.key LIKE '%columns'
+                THEN to_jsonb(array_replace(ARRAY(SELECT jsonb_array_elements_text(e.value)), old_name, new_name))
+            WHEN e.key LIKE '%column' AND e.value = to_jsonb(old_name) THEN to_jsonb(new_name)
+            ELSE e.value END) INTO renamed
+        FROM jsonb_each(rule.definition) e;
+        -- A migration may give the old name to a column with the same secret, so that name stays excluded, too.
+        excluded := ARRAY(SELECT jsonb_array_elements_text(rule.definition -> 'except_columns'));
+        IF old_name = ANY (excluded) THEN
+            renamed := renamed || jsonb_build_object(
+                'except_columns', array_replace(array_remove(excluded, new_name), old_name, new_name) || old_name,
+                'former_names', (coalesce(renamed -> 'former_names', '[]') - old_name) || to_jsonb(old_name));
+        END IF;
+        CONTINUE WHEN renamed = rule.definition;
+        IF rule.carrier IS NOT NULL THEN
+            PERFORM outbox.rule_write(rule.carrier, rule.id, renamed);
+        ELSE
+            EXECUTE format('DELETE FROM outbox.%I WHERE id = $1', rule.kind || '_settings') USING rule.id;
+            EXECUTE format('INSERT INTO outbox.%I OVERRIDING SYSTEM VALUE
+                            SELECT * FROM jsonb_populate_record(NULL::outbox.%1$I, $1)', rule.kind || '_settings')
+                USING renamed || jsonb_build_object('id', rule.id, 'target', rule.target::oid);
+        END IF;
+    END LOOP;
+    PERFORM outbox.check_fit_at_commit(t) FROM unnest(tables) t;
+    RETURN 0;
+END $$;
 ALTER EVENT TRIGGER outbox_follow_ddl  -- The update runs this again.
     ENABLE ALWAYS;
 
@@ -775,6 +1399,140 @@ INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'check_default_type',
 
 -- ---- sql/install/capture/capture.sql
 
+CREATE OR REPLACE FUNCTION outbox.capture_unseen_columns(target regclass, trigger_name text, settings jsonb)
+RETURNS text LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    given  jsonb := jsonb_strip_nulls(settings);
+    unseen text;
+BEGIN
+    -- With any of these, an update counts even if its event has not changed.
+    IF given ?| '{changed_columns, projection}' OR given @> '{"unchanged_updates": true}'
+       OR given -> 'columns' = '[]' THEN
+        RETURN NULL;
+    END IF;
+    SELECT string_agg(DISTINCT quote_ident(a.attname), ', ') INTO unseen
+    FROM pg_trigger t JOIN pg_attribute a ON a.attrelid = t.tgrelid AND a.attnum > 0 AND NOT a.attisdropped
+    WHERE t.tgrelid = target AND ltrim(t.tgname, '_!') = trigger_name
+      AND (t.tgqual::text ~ ':varattno 0 '
+           OR EXISTS (SELECT FROM pg_depend d
+                      WHERE d.classid = t.tableoid AND d.objid = t.oid AND d.refclassid = 'pg_class'::regclass
+                        AND d.refobjid = target AND d.refobjsubid = a.attnum))
+      AND (NOT given -> 'columns' ? a.attname OR given -> 'except_columns' ? a.attname)
+      AND NOT EXISTS (SELECT FROM unnest('{key_columns, header_columns, subject_column, version_column}'::text[]) k
+                      WHERE given -> k ? a.attname);
+    RETURN unseen;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.capture(
+    target regclass, aggregate_type text DEFAULT NULL, aggregate_id text[] DEFAULT NULL,
+    insert_event text DEFAULT NULL, update_event text DEFAULT NULL, delete_event text DEFAULT NULL,
+    condition text DEFAULT NULL, changed text[] DEFAULT NULL,
+    columns text[] DEFAULT NULL, except_columns text[] DEFAULT NULL, projection text DEFAULT NULL,
+    old_values boolean DEFAULT false, unchanged_updates boolean DEFAULT false,
+    subject_column text DEFAULT NULL, header_columns jsonb DEFAULT NULL, version_column text DEFAULT NULL, dataschema text DEFAULT NULL,
+    on_key_change text DEFAULT 'split', on_truncate text DEFAULT NULL, truncate_event text DEFAULT NULL,
+    replicated boolean DEFAULT false, on_drift text DEFAULT 'error', name text DEFAULT 'main')
+RETURNS void LANGUAGE plpgsql VOLATILE PARALLEL UNSAFE AS $$
+DECLARE
+    type        pg_catalog.text := coalesce(aggregate_type, (SELECT c.relname FROM pg_catalog.pg_class c WHERE c.oid OPERATOR(pg_catalog.=) target));
+    all_events  boolean := insert_event IS NULL AND update_event IS NULL AND delete_event IS NULL;
+    partitioned boolean;
+    key         pg_catalog.text[];
+    function    pg_catalog.oid;
+    row_type    pg_catalog.regtype;
+    settings    pg_catalog.jsonb;
+    rule_id     bigint;
+    op          pg_catalog.record;
+BEGIN
+    PERFORM pg_catalog.set_config('lc_monetary', outbox.money_locale(), true);
+    key := outbox.rule_check(target, type, aggregate_id, pg_catalog.array_cat(pg_catalog.array_cat(
+        pg_catalog.array_cat(changed, columns), except_columns),
+        pg_catalog.array_cat(ARRAY[subject_column, version_column],
+                             ARRAY(SELECT v FROM pg_catalog.jsonb_each_text(CASE WHEN pg_catalog.jsonb_typeof(header_columns) OPERATOR(pg_catalog.=) 'object'
+                                                                                THEN header_columns ELSE '{}' END) h (k, v)))));
+    IF aggregate_type IS NULL THEN
+        PERFORM outbox.check_default_type(target);
+    END IF;
+    IF projection IS NOT NULL THEN
+        -- The name of a table such as "line" means a built-in type, unless it has its schema.
+        SELECT c.reltype INTO row_type FROM pg_catalog.pg_class c WHERE c.oid OPERATOR(pg_catalog.=) target;
+        function := pg_catalog.to_regprocedure(pg_catalog.format('%s(pg_catalog.text, %s, %2$s)', projection, row_type));
+        IF function IS NULL THEN
+            RAISE EXCEPTION 'function %(text, %, %) does not exist', projection, row_type, row_type
+                USING ERRCODE = 'undefined_function',
+                      HINT = 'A projection takes the operation, the old row and the new row.';
+        END IF;
+    END IF;
+    IF on_truncate IS NULL THEN
+        on_truncate := CASE WHEN truncate_event IS NOT NULL OR outbox.capture_has_truncate_event(target, name) THEN 'event' ELSE 'error' END;
+    END IF;
+    settings := pg_catalog.jsonb_build_object(
+        'target', target::pg_catalog.oid, 'aggregate_type', type, 'key_columns', key,
+        'insert_event', CASE WHEN all_events THEN pg_catalog.concat(type, '.created') ELSE insert_event END,
+        'update_event', CASE WHEN all_events THEN pg_catalog.concat(type, '.updated') ELSE update_event END,
+        'delete_event', CASE WHEN all_events THEN pg_catalog.concat(type, '.deleted') ELSE delete_event END,
+        'truncate_event', CASE WHEN on_truncate OPERATOR(pg_catalog.=) 'event' THEN coalesce(truncate_event, pg_catalog.concat(type, '.truncated')) END,
+        'condition', condition, 'changed_columns', changed, 'columns', columns, 'except_columns', except_columns,
+        'projection', CASE WHEN function IS NOT NULL THEN outbox.capture_projection(target, function) END,
+        'old_values', coalesce(old_values, false), 'unchanged_updates', coalesce(unchanged_updates, false),
+        'split_key_changes', on_key_change OPERATOR(pg_catalog.=) 'split',
+        'subject_column', subject_column, 'version_column', version_column, 'dataschema', dataschema,
+        'replicated', coalesce(replicated, false), 'fail_on_drift', on_drift OPERATOR(pg_catalog.=) 'error');
+    PERFORM outbox.capture_check(settings, on_key_change, on_truncate, on_drift, header_columns);
+    IF header_columns OPERATOR(pg_catalog.<>) '{}' THEN
+        settings := pg_catalog.jsonb_set(pg_catalog.jsonb_set(settings, '{header_names}',
+            (SELECT pg_catalog.jsonb_agg(k ORDER BY k) FROM pg_catalog.jsonb_each_text(header_columns) h (k, v))), '{header_columns}',
+            (SELECT pg_catalog.jsonb_agg(v ORDER BY k) FROM pg_catalog.jsonb_each_text(header_columns) h (k, v)));
+    END IF;
+    rule_id := outbox.rule_save('capture', target, name, settings);
+
+    partitioned := (SELECT c.relkind OPERATOR(pg_catalog.=) 'p' FROM pg_catalog.pg_class c WHERE c.oid OPERATOR(pg_catalog.=) target);
+    FOR op IN SELECT o.name, o.events, o.condition
+              FROM (VALUES ('insert', 'INSERT', condition), ('update', 'UPDATE', condition), ('delete', 'DELETE', condition),
+                           ('cross', 'INSERT OR DELETE', NULL)) o (name, events, condition)
+              WHERE CASE WHEN o.name OPERATOR(pg_catalog.=) 'cross' THEN partitioned
+                    ELSE settings OPERATOR(pg_catalog.->>) pg_catalog.concat(o.name, '_event') IS NOT NULL END
+    LOOP
+        EXECUTE pg_catalog.format('CREATE TRIGGER %I AFTER %s ON %s FOR EACH ROW %s EXECUTE FUNCTION outbox.%I(%L)',
+            pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), op.name), op.events, target,
+            CASE WHEN op.condition IS NOT NULL THEN pg_catalog.concat('WHEN (', op.condition, ')') END,
+            CASE WHEN op.name OPERATOR(pg_catalog.=) 'cross' THEN 'capture_cross' ELSE 'capture_row' END, rule_id);
+        IF replicated THEN
+            EXECUTE pg_catalog.format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', target,
+                                      pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), op.name));
+        END IF;
+    END LOOP;
+    PERFORM outbox.shared_type_notice(target, type);
+    PERFORM outbox.capture_check_condition(
+        target, pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), 'update'), settings);
+    PERFORM outbox.order_captures(target);
+    PERFORM outbox.capture_check_copy(target);
+END $$;
+COMMENT ON FUNCTION outbox.capture IS
+'turns changes of a table''s rows into events, by triggers. See docs/capture.md.
+
+- `aggregate_type` and `aggregate_id` default to the table''s name and the columns of its primary key.
+  The default type is refused if another table has it.
+- `insert_event`, `update_event` and `delete_event` are the event types. If any is given, only those operations are captured.
+- `condition` is a trigger''s WHEN clause. psql may show it inside a wrapper, and outbox.captures shows it as it was written.
+- `changed` ignores updates that leave these columns unchanged.
+- `columns` limits the payload to these columns. `except_columns` takes all others, including those that are added later.
+  A column stays out if `except_columns` lists its name, or a former name of it in this table.
+- `projection` names a function of the operation, the old row and the new row that computes the events. It returns `jsonb`, `SETOF jsonb`, or rows with a column `payload`.
+  Optional columns are `event_type`, `aggregate_type`, `aggregate_id`, `subject`, `dataschema`, `headers` and `aggregate_version`.
+  A NULL payload creates no event, and any other NULL keeps the capture''s value.
+- `old_values` makes the payload `{"old": {...}, "new": {...}}`.
+- `unchanged_updates` creates an event even if an update leaves the payload unchanged. A condition on columns that the event does not carry needs this or `changed`.
+- `subject_column` and `version_column` name the columns that hold the event''s subject and aggregate_version.
+- `header_columns` is an object that maps header names to columns.
+- `dataschema` is the URI of the payload''s schema.
+- `on_key_change` decides what an update of the aggregate id creates: a delete event and an insert event (`split`), or one update event (`update`).
+- `on_truncate` is `error` to refuse TRUNCATE, or `event` to create one event of the type `truncate_event`, by default `<aggregate_type>.truncated`.
+  The default is `error`, unless `truncate_event` is given or another capture of the table has such an event.
+- `replicated` also captures rows that arrive by logical replication.
+- `on_drift` decides whether writes raise an `error` or only a `warning` after a named column or the projection was dropped,
+  and if the value of a column is not a valid subject or header.
+- `name` identifies the capture, and a second call with the same name replaces it. That call must not omit an operation or the condition,
+  or publish a further column without naming it. Captures with different names fire in the order of their creation';
 CALL outbox.fix_settings('outbox.capture');
 CALL outbox.fix_settings('outbox.trigger_definition');
 COMMENT ON COLUMN outbox.captures.captured IS 'the captured table';
@@ -883,6 +1641,155 @@ SELECT 'producer', 'EXECUTE',
 
 -- ---- sql/install/capture/health.sql
 
+CREATE OR REPLACE FUNCTION outbox.lint_rules(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+#variable_conflict use_column
+DECLARE
+    again CONSTANT text := 'Call outbox.%1$s() again, keeping the arguments that outbox.%1$ss shows.';
+    -- Only the row triggers have the condition, so outbox.captures cannot show it once they are gone.
+    lost_condition CONSTANT text := ' Dropping them also removes the condition from outbox.captures.'
+                                    ' If the capture had one, give one again, or every change is published.';
+    refill CONSTANT text := ' Then send the rows with CALL outbox.backfill(%L, %L); it does not recover deletes.';
+BEGIN
+    -- outbox.health() calls it often: planning takes ten times as long as running it
+    RETURN QUERY
+    WITH captures AS (
+        -- Printing a condition would wait for a lock on the captured table.
+        SELECT c.id, c.captured, c.name, c.aggregate_id, c.changed, c.columns, c.except_columns, c.subject_column,
+               c.version_column, c.header_columns, c.projection, c.replicated, c.state
+        FROM outbox.captures c),
+    guards AS (SELECT * FROM outbox.guards),
+    rules AS (
+        SELECT 'capture' AS kind, c.id, c.captured AS target, c.name, c.aggregate_id AS key_columns,
+               c.aggregate_id || c.changed || c.columns || c.except_columns || c.subject_column || c.version_column
+                   || ARRAY(SELECT h.value FROM jsonb_each_text(c.header_columns) h) AS columns, c.state, c.replicated,
+               concat(format(again, 'capture'), CASE c.state WHEN 'triggers missing' THEN lost_condition END) AS renewal
+        FROM captures c
+        UNION ALL
+        SELECT 'guard', g.id, g.guarded, 'main', g.aggregate_id, g.aggregate_id, g.state, false, format(again, 'guard')
+        FROM guards g),
+    enabling AS (
+        SELECT t.relid, format('As role %s, run ALTER TABLE %s %s;', c.relowner::regrole, t.relid, string_agg(
+                   format('ENABLE %sTRIGGER %I', CASE WHEN r.replicated THEN 'ALWAYS ' END, g.tgname),
+                   ', ' ORDER BY g.tgname)) AS remedy
+        FROM rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid) JOIN pg_class c ON c.oid = t.relid
+             JOIN pg_trigger g ON g.tgrelid = t.relid AND g.tgenabled = 'D'
+        WHERE strpos(g.tgname, outbox.rule_trigger_prefix(r.kind, r.id)) > 0 GROUP BY t.relid, c.relowner),
+    attributes AS (SELECT a.attrelid, a.attname::text AS name, a.attnum, a.attnotnull FROM pg_attribute a WHERE a.attnum > 0 AND NOT a.attisdropped)
+    SELECT r.target::text, 'triggers of ' || r.kind || ' "' || r.name || '": ' || r.state,
+           CASE WHEN r.kind = 'capture' THEN 'Changes make no events.' ELSE 'Changes without an event are not noticed.' END,
+           coalesce((SELECT e.remedy FROM enabling e WHERE e.relid = r.target AND r.state = 'disabled'), r.renewal)
+               || CASE WHEN r.kind = 'capture' THEN format(refill, r.target, r.name) ELSE '' END, 'error'
+    FROM rules r WHERE r.state NOT IN ('enabled', 'enabled always')
+    UNION ALL
+    SELECT c.captured::text, 'triggers of capture "' || c.name || '" do not fire for replicated rows',
+           'Those rows make no events. ENABLE TRIGGER ALL causes this, as in pg_restore --disable-triggers.',
+           format(again, 'capture') || format(refill, c.captured, c.name), 'error'
+    FROM captures c WHERE c.replicated AND c.state = 'enabled'
+    UNION ALL
+    SELECT DISTINCT o.target::text, 'triggers of ' || o.kind || ' without a valid definition',
+           'Writes fail. The definition is an argument of the TRUNCATE trigger, which is missing or lacks it.',
+           'Repeat the original call of outbox.' || o.kind || '(), or call outbox.un' || o.kind || '().', 'error'
+    FROM (SELECT t.kind, t.id, t.target FROM outbox.rule_triggers t WHERE t.for_each_row
+          EXCEPT SELECT r.kind, r.id, r.target FROM rules r) o
+    WHERE (SELECT NOT outbox.rule_is_defined(o.kind, o.id, o.target))
+    UNION ALL
+    SELECT DISTINCT r.target::text, 'definition of ' || r.kind || ' "' || r.name || '" is not in its triggers',
+           'It works, but a dump without data, or a copy of the triggers, would not.',
+           format('As a superuser: SELECT outbox.rule_carry(%L);', r.target), 'warning'
+    FROM outbox.rules r WHERE r.carrier IS NULL
+    UNION ALL
+    SELECT r.target::text, r.kind || ' "' || r.name || '" is there ' || count(*) || ' times',
+           'Each set of triggers acts on every change.', format(again, r.kind), 'warning'
+    FROM rules r GROUP BY r.target, r.kind, r.name HAVING count(*) > 1
+    UNION ALL
+    SELECT c.captured::text, format('has capture "%s", and is also captured as a partition of %s', c.name, p.captured),
+           'Each change makes the events of both captures.',
+           format('Unless you want both: SELECT outbox.uncapture(%L, %L);', c.captured, c.name), 'warning'
+    FROM (SELECT DISTINCT captured FROM captures) p CROSS JOIN LATERAL outbox.rule_tables(p.captured) t (relid)
+         JOIN captures c ON c.captured = t.relid AND c.captured <> p.captured
+    UNION ALL
+    SELECT t.relid::text,
+           'triggers of ' || r.kind || ' "' || r.name || '" of ' || r.target || ' are missing in this partition',
+           'A TRUNCATE of the partition goes unnoticed.', r.renewal, 'error'
+    FROM rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid) JOIN pg_class c ON c.oid = t.relid
+    WHERE t.relid <> r.target AND c.relkind IN ('r', 'p')
+      AND NOT EXISTS (SELECT FROM outbox.rule_triggers g WHERE g.target = t.relid AND g.kind = r.kind AND g.id = r.id)
+    UNION ALL
+    SELECT r.target::text, 'no column "' || c.name || '" any more, which ' || r.kind || ' "' || r.name || '" names',
+           CASE WHEN c.name = ANY (r.key_columns) THEN 'The aggregate id lacks a part: it is written as %missing.'
+                ELSE 'Events lack what came from it, and carry the header "outbox-drift" if it is more than the payload.' END,
+           r.renewal || ' Replace or omit that column.',
+           CASE WHEN c.name = ANY (r.key_columns) THEN 'error' ELSE 'warning' END
+    FROM rules r CROSS JOIN LATERAL (SELECT DISTINCT u.name FROM unnest(r.columns) u (name)) c
+    WHERE c.name IS NOT NULL AND NOT EXISTS (SELECT FROM attributes a WHERE a.attrelid = r.target AND a.name = c.name)
+    UNION ALL
+    SELECT r.target::text, format('no value in the virtual column "%s", which %s "%s" names', v, r.kind, r.name),
+           'Triggers see it as null.', format(again, r.kind) || ' Replace or omit that column.', 'error'
+    FROM outbox.rules r, outbox.rule_virtual_column(r.target, r.definition) v WHERE r.kind = 'guard' AND v IS NOT NULL
+    UNION ALL
+    SELECT r.target::text, format('capture "%s" no longer fits: %s', r.name, m.problem),
+           'Events are missing or wrong.', m.remedy || format(refill, r.target, r.name), 'error'
+    FROM outbox.rules r, outbox.capture_misfits(r) m WHERE r.kind = 'capture'
+    UNION ALL
+    SELECT r.target::text, 'key of ' || r.kind || ' "' || r.name || '" may be null: "' || a.name || '"',
+           'Rows without a key share the aggregate %null.', 'ALTER TABLE ' || r.target || ' ALTER ' || quote_ident(a.name) || ' SET NOT NULL.', 'warning'
+    FROM rules r JOIN attributes a ON a.attrelid = r.target AND a.name = ANY (r.key_columns) AND NOT a.attnotnull
+    UNION ALL
+    SELECT r.target::text, r.kind || ' "' || r.name || '" of a table without a primary key or unique index',
+           'Nothing tells one row from another: consumers cannot either, and two rows may share an aggregate.',
+           'Add a primary key.', 'warning'
+    FROM rules r WHERE NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = r.target AND i.indisunique AND i.indpred IS NULL)
+    UNION ALL
+    SELECT r.target::text, r.kind || ' "' || r.name || '" has a part of the primary key only, or none',
+           'Several rows are one aggregate. Right for the parts of a whole, wrong if the primary key has changed since.',
+           'If it is wrong, change aggregate_id. ' || r.renewal, 'info'
+    FROM rules r WHERE NOT r.key_columns @> outbox.rule_primary_key(r.target)
+    UNION ALL
+    SELECT r.target::text, 'child table ' || i.inhrelid::regclass || ' is not part of ' || r.kind || ' "' || r.name || '"',
+           'Row triggers are not inherited, so changes of its rows go unnoticed, even those made through the parent.',
+           format('Call outbox.%1$s() for the child, too, with the arguments in outbox.%1$ss.', r.kind), 'warning'
+    FROM rules r JOIN pg_inherits i ON i.inhparent = r.target JOIN pg_class p ON p.oid = r.target AND p.relkind = 'r'
+    WHERE r.kind = 'guard' AND NOT EXISTS (SELECT FROM rules o WHERE o.kind = r.kind AND o.target = i.inhrelid)
+      -- TimescaleDB copies the row triggers to each chunk.
+      AND NOT EXISTS (SELECT FROM outbox.rule_triggers g
+                      WHERE g.target::oid = i.inhrelid AND g.kind = r.kind AND g.id = r.id AND g.for_each_row)
+    UNION ALL
+    SELECT s.captured::text, 'projection ' || s.projection || ' of capture "' || s.name || '" is missing',
+           'Events have the payload null, and the header "outbox-drift".',
+           'Create it, or call outbox.capture() with another one and the other arguments in outbox.captures.'
+               || format(refill, s.captured, s.name), 'error'
+    FROM captures s JOIN pg_class c ON c.oid = s.captured
+    WHERE s.projection IS NOT NULL
+      AND NOT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
+                      WHERE format('%I.%I', n.nspname, p.proname) = s.projection
+                        -- An oidvector counts from 0 and an array from 1. The slice makes them comparable.
+                        AND (p.proargtypes::oid[])[:] = ARRAY['text'::regtype::oid, c.reltype, c.reltype])
+    UNION ALL
+    SELECT c.captured::text, format('column "%s" of capture "%s" is published by a cast to json', a.attname, c.name),
+           'The cast may lose data, as that of PostGIS drops M coordinates. A value that it refuses arrives as text.',
+           'If consumers need the exact value, publish it as text, with a generated column or a projection.', 'info'
+    FROM captures c JOIN pg_attribute a ON a.attrelid = c.captured AND a.atttypid >= 16384
+    WHERE c.projection IS NULL AND (a.attname = ANY (c.columns)) IS NOT FALSE
+      AND (a.attname = ANY (c.except_columns)) IS NOT TRUE
+      AND EXISTS (SELECT FROM outbox.json_casts(a.atttypid))
+    UNION ALL
+    SELECT s.guarded::text, 'exempt role "' || e.role || '" does not exist', 'The exemption is for nobody.',
+           format(again, 'guard') || ' Replace or omit that role.', 'info'
+    FROM guards s CROSS JOIN LATERAL unnest(s.exempt_roles) e (role) WHERE to_regrole(quote_ident(e.role)) IS NULL
+    UNION ALL
+    -- of a partition only: of the table itself outbox.captures tells
+    SELECT DISTINCT t.relid::text, 'triggers of ' || s.captured || ' are disabled in this partition', 'Its changes make no events.',
+           coalesce((SELECT e.remedy FROM enabling e WHERE e.relid = t.relid), format(again, 'capture'))
+               || format(refill, s.captured, s.name), 'error'
+    FROM captures s CROSS JOIN LATERAL outbox.rule_tables(s.captured) t (relid)
+    WHERE t.relid <> s.captured
+      AND EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = t.relid AND g.tgenabled = 'D' AND g.tgname ~ '^[_!]{0,1}outbox_');
+    RETURN QUERY
+    SELECT DISTINCT g.tgrelid::regclass::text, 'condition of a capture runs with the rights of the writer',
+           'The table''s owner can gain the rights of every role that writes the table.', 'As a superuser: SELECT outbox.confine_conditions();', 'error'
+    FROM unnest(outbox.unconfined_conditions()) u (oid) JOIN pg_trigger g ON g.oid = u.oid AND g.tgparentid = 0;
+END $$;
 CALL outbox.declare_reason('capture_broken', 'critical', found_by => 'outbox.rule_findings',
     section => 'Captured table changed', meaning => 'a capture creates no events, or wrong ones',
     remedy => 'See outbox.lint().');
@@ -890,22 +1797,347 @@ CALL outbox.declare_reason('guard_broken', 'warning', found_by => 'outbox.rule_f
     section => 'Captured table changed', meaning => 'a guard no longer checks its table',
     remedy => 'See outbox.lint().');
 
+-- ---- sql/install/capture/firing_order.sql
+
+CREATE FUNCTION outbox.user_triggers(target regclass) RETURNS SETOF pg_trigger
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT g.* FROM pg_trigger g
+    WHERE g.tgrelid = ANY (ARRAY(SELECT outbox.rule_tables(target) UNION SELECT pg_partition_ancestors(target)))
+      -- The low two bits of tgtype are ROW and BEFORE.
+      AND g.tgtype & 3 = 1 AND NOT g.tgisinternal AND g.tgparentid = 0
+      AND NOT EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.oid = g.oid OFFSET 0)
+      AND (SELECT NOT starts_with(p.proname, 'outbox_adopted_') FROM pg_proc p WHERE p.oid = g.tgfoid)
+$$;
+COMMENT ON FUNCTION outbox.user_triggers IS 'the AFTER row triggers of the user that fire for the rows of a table';
+CREATE FUNCTION outbox.order_captures_for(caller oid, target regclass)
+RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE
+    first_name name := (SELECT min(g.tgname::text) FROM outbox.user_triggers(target) g WHERE NOT g.tginitdeferred);
+    -- After the underscore, the triggers of foreign keys still come first.
+    prefix text := CASE WHEN first_name > '_outbox_capturf' THEN '_' ELSE '!' END;
+    late name;
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = target AND pg_has_role(caller, c.relowner, 'USAGE')) THEN
+        RAISE insufficient_privilege USING MESSAGE = format('must be owner of table %s', target);
+    END IF;
+    FOR late IN
+        WITH triggers AS (
+            SELECT t.id, g.tgname, g.tgqual IS NOT NULL AS has_condition,
+                   r.definition ? 'projection' OR outbox.is_unconfined(g.tgqual)
+                       OR pg_get_triggerdef(g.oid) ~ 'outbox evaluates this as the owner' AS stays
+            FROM outbox.rule_triggers t JOIN pg_trigger g ON g.oid = t.oid JOIN outbox.rules r USING (kind, id, target)
+            WHERE t.kind = 'capture' AND t.target = $2 AND t.for_each_row AND first_name IS NOT NULL),
+        movable AS (SELECT * FROM triggers WHERE id NOT IN (SELECT id FROM triggers WHERE stays))
+        SELECT m.tgname FROM movable m
+        WHERE m.id <= (SELECT max(id) FROM movable WHERE has_condition AND tgname > first_name)
+          AND m.tgname ~ '^_{0,1}outbox_capture_' AND m.tgname > first_name
+    LOOP
+        PERFORM outbox.lock_table(target, 'ACCESS EXCLUSIVE');
+        CONTINUE WHEN prefix || ltrim(late, '_') = late;
+        EXECUTE format('ALTER TRIGGER %I ON %s RENAME TO %I', late, target, prefix || ltrim(late, '_'));
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.order_captures_for IS 'what outbox.order_captures() does, for a caller whose rights it checks';
+CREATE FUNCTION outbox.order_captures(target regclass)
+RETURNS void LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.order_captures IS
+'part of outbox.capture(): lets captures with a condition fire before the triggers of the user';
+INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'order_captures', NULL, '2.1.0');
+CREATE FUNCTION outbox.capture_precede(trigger oid)
+RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE
+    relid regclass := (SELECT g.tgrelid FROM pg_trigger g
+                       WHERE g.oid = trigger AND NOT EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.oid = g.oid));
+BEGIN
+    PERFORM outbox.order_captures_for(c.relowner, c.oid)
+    FROM pg_class c
+    WHERE c.oid = ANY (ARRAY(SELECT outbox.rule_tables(relid) UNION SELECT pg_partition_ancestors(relid)))
+      AND EXISTS (SELECT FROM outbox.rule_triggers t JOIN pg_trigger g ON g.oid = t.oid
+                  WHERE t.target = c.oid AND g.tgqual IS NOT NULL OFFSET 0);
+END $$;
+COMMENT ON FUNCTION outbox.capture_precede IS
+'for the event trigger: orders the captures that a new or renamed trigger of the user could overtake';
+
 -- ---- sql/install/capture/uncorrected.sql
 
+CREATE OR REPLACE FUNCTION outbox.after_triggers(target regclass, OUT has_any boolean, OUT renames text)
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT count(*) > 0,
+           CASE WHEN bool_or(NOT g.tginitdeferred AND g.tgname < ANY (ARRAY(
+               SELECT c.tgname
+               FROM outbox.rule_triggers t JOIN pg_trigger c ON c.oid = t.oid JOIN outbox.rules r USING (kind, id, target)
+               WHERE t.kind = 'capture' AND t.target = $1 AND t.for_each_row
+                 AND (c.tgqual IS NOT NULL OR NOT r.definition ?& '{insert_event, update_event, delete_event}'))))
+           THEN string_agg(
+               format('ALTER TRIGGER %I ON %s RENAME TO %I;', g.tgname, g.tgrelid::regclass, 'z_' || g.tgname),
+               ' ' ORDER BY g.tgname DESC, g.tgrelid) END
+    FROM outbox.user_triggers(target) g
+$$;
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'capture_check_copy', NULL, '1.5.0');
 
 -- ---- sql/install/capture/user_code.sql
 
 CALL outbox.fix_settings('outbox.capture_code');
 
--- ---- sql/install/capture/taken_names.sql
+-- ---- sql/install/capture/fit.sql
 
-CALL outbox.declare_reason('capture_outdated', 'warning', found_by => 'outbox.taken_name_findings',
-    section => 'Captured column or table replaced',
-    meaning => 'another column or table has taken a name that a capture read', remedy => 'See outbox.lint().');
+CREATE FUNCTION outbox.is_restore() RETURNS boolean LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN NOT current_setting('check_function_bodies')::boolean AND NOT current_setting('row_security')::boolean
+           AND current_setting('application_name') IN ('pg_restore', 'psql');
+END $$;
+COMMENT ON FUNCTION outbox.is_restore IS 'whether the session restores a dump';
+CREATE FUNCTION outbox.capture_amend(rule outbox.rules, amendment jsonb)
+RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    -- At REPEATABLE READ, this fails if the definition has changed since the snapshot was taken.
+    PERFORM FROM pg_trigger g WHERE g.oid = rule.carrier FOR SHARE;
+    PERFORM outbox.rule_write(rule.carrier, rule.id, rule.definition || amendment);
+END $$;
+COMMENT ON FUNCTION outbox.capture_amend IS 'adds keys to the definition of a capture, or replaces them';
+CREATE OR REPLACE FUNCTION outbox.capture_leave_name(rule outbox.rules, uses text[], old_name text)
+RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM outbox.capture_amend(rule, jsonb_build_object('left_names', ARRAY(
+        SELECT jsonb_array_elements_text(rule.definition -> 'left_names')
+        UNION
+        SELECT use || ' ' || old_name FROM unnest(uses) use
+        ORDER BY 1)));
+END $$;
+CREATE FUNCTION outbox.capture_move_table(relid oid, old_name text)
+RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM outbox.capture_leave_name(r, '{relation}', old_name)
+    FROM outbox.rules r WHERE r.kind = 'capture' AND r.target = relid;
+END $$;
+COMMENT ON FUNCTION outbox.capture_move_table IS 'lets the captures of a renamed or moved table record its former name';
+CREATE FUNCTION outbox.capture_drop_key(relid oid, key_columns text[])
+RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM outbox.capture_amend(r, '{"was_unique": true}')
+    FROM outbox.rules r
+    WHERE r.kind = 'capture' AND r.target = relid AND r.definition -> 'key_columns' ?& key_columns;
+END $$;
+COMMENT ON FUNCTION outbox.capture_drop_key IS 'lets captures record that a dropped key kept their aggregate id unique';
+CREATE FUNCTION outbox.key_is_outgrown(target regclass, key_columns text[]) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT bool_or(i.indisprimary) AND NOT bool_or((i.indkey::int2[])[0:i.indnkeyatts - 1] <@ ARRAY(
+        SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = $1 AND a.attname = ANY ($2)))
+    FROM pg_index i WHERE i.indrelid = $1 AND i.indisunique AND i.indpred IS NULL
+$$;
+COMMENT ON FUNCTION outbox.key_is_outgrown IS
+'whether a table has a primary key, but no unique index within these columns';
+CREATE FUNCTION outbox.name_takers(target regclass, definition jsonb) RETURNS SETOF regclass
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+    SELECT DISTINCT c.oid::regclass
+    FROM jsonb_array_elements_text(definition -> 'left_names') entry,
+         substr(entry, strpos(entry, ' ') + 1) name,
+         to_regclass(CASE split_part(entry, ' ', 1)
+             WHEN 'relation' THEN name
+             WHEN 'table' THEN (SELECT format('%s.%I', t.relnamespace::regnamespace, name)
+                                FROM pg_class t WHERE t.oid = target) END) taker
+    JOIN pg_class c ON c.oid = taker
+    WHERE c.oid <> target AND c.relkind IN ('r', 'p');
+-- Producers can write a definition by hand, and no mistake of theirs may fail the migrations of others.
+EXCEPTION WHEN syntax_error_or_access_rule_violation OR feature_not_supported THEN
+    RETURN;
+END $$;
+COMMENT ON FUNCTION outbox.name_takers IS 'the tables that have a former name of a captured table';
+CREATE FUNCTION outbox.capture_misfits(rule outbox.rules, OUT problem text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+DECLARE
+    again CONSTANT text := 'Call outbox.capture() again, with the arguments that outbox.captures shows. ';
+    key_columns text[] := ARRAY(SELECT jsonb_array_elements_text(rule.definition -> 'key_columns'));
+BEGIN
+    RETURN QUERY
+    WITH reads AS MATERIALIZED (SELECT * FROM outbox.capture_reads(rule.target, rule.id, rule.definition)),
+    -- A partition may have the triggers of its parent, and TimescaleDB copies the row triggers to each chunk.
+    captured AS NOT MATERIALIZED (SELECT t.tgrelid FROM pg_trigger t WHERE t.tgfoid = 'outbox.capture_row'::regproc)
+    SELECT format('another table is now called %s, and makes no events', t),
+           format('Call outbox.capture() for it, and run SELECT outbox.uncapture(%L, %L); If it is unrelated, call '
+                  'outbox.capture() again for %1$s, with the arguments that outbox.captures shows.',
+                  rule.target, rule.name)
+    FROM outbox.name_takers(rule.target, rule.definition) t
+    WHERE NOT EXISTS (SELECT FROM captured c WHERE c.tgrelid = t OFFSET 0)
+    UNION ALL
+    SELECT format('its child table %s makes no events', i.inhrelid::regclass),
+           'Call outbox.capture() for the child too. If its rows are to make no events, give condition => ''false''.'
+    FROM pg_inherits i
+    WHERE i.inhparent = rule.target
+      AND (SELECT c.relkind = 'r' AND NOT c.relispartition AND c.relpersistence <> 't'
+           FROM pg_class c WHERE c.oid = i.inhrelid)
+      AND NOT EXISTS (SELECT FROM captured c WHERE c.tgrelid = i.inhrelid OFFSET 0)
+    UNION ALL
+    SELECT DISTINCT format('it has followed a renamed column, and another one is now called "%s"', a.attname),
+           concat(CASE WHEN rule.definition ? 'projection' THEN 'Create the projection again. ' END,
+                  again, 'Name the column that the application writes, and leave except_columns as it is.')
+    FROM jsonb_array_elements_text(rule.definition -> 'left_names') entry, split_part(entry, ' ', 1) use
+    JOIN pg_attribute a ON a.attrelid = rule.target
+    WHERE a.attname = substr(entry, strpos(entry, ' ') + 1) AND use NOT IN ('relation', 'table')
+      AND NOT EXISTS (SELECT FROM reads r WHERE r.use = use.use AND r.name = a.attname)
+    UNION ALL
+    SELECT format('its aggregate id %s no longer identifies a row', key_columns),
+           again || 'Leave out aggregate_id to use the primary key, or give it to keep the present ids.'
+    WHERE rule.definition ? 'was_unique' AND outbox.key_is_outgrown(rule.target, key_columns)
+    UNION ALL
+    SELECT format('triggers do not get the value of the virtual column "%s"', v),
+           again || 'Leave that column out, with except_columns or columns. Or make it a stored column.'
+    FROM outbox.rule_virtual_column(rule.target, rule.definition) v WHERE v IS NOT NULL;
+END $$;
+COMMENT ON FUNCTION outbox.capture_misfits IS
+'the ways in which rows would commit without the events of a capture, or with wrong ones';
+CREATE FUNCTION outbox.refuse_misfits(changed oid[])
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET jit = off AS $$
+DECLARE
+    related oid[] := changed || ARRAY(SELECT i.inhparent FROM pg_inherits i WHERE i.inhrelid = ANY (changed));
+    rule outbox.rules;
+    misfit record;
+BEGIN
+    -- Reading all definitions would slow down the migrations of other tables.
+    FOR rule IN
+        SELECT 'capture', t.id, t.target, d ->> 'name', d, t.oid
+        FROM (SELECT * FROM outbox.rule_triggers t
+              WHERE t.kind = 'capture' AND (t.target = ANY (related) OR position('left_names' IN t.arguments) > 0)
+              OFFSET 0) t,
+             outbox.rule_definition(t.arguments) d
+        WHERE d IS NOT NULL
+          AND (t.target = ANY (related) OR ARRAY(SELECT outbox.name_takers(t.target, d)::oid) && changed)
+    LOOP
+        FOR misfit IN SELECT * FROM outbox.capture_misfits(rule) LOOP
+            RAISE object_not_in_prerequisite_state USING
+                MESSAGE = format('capture "%s" no longer fits table %s: %s', rule.name, rule.target, misfit.problem),
+                DETAIL = 'This is checked at the commit, so add the remedy to the same transaction.',
+                HINT = misfit.remedy;
+        END LOOP;
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.refuse_misfits IS 'fails if a capture does not fit after these tables were created or altered';
+CREATE FUNCTION outbox.check_fit_at_commit(relid oid) RETURNS void
+LANGUAGE c VOLATILE STRICT PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_check_fit_at_commit';
+COMMENT ON FUNCTION outbox.check_fit_at_commit IS 'lets outbox.refuse_misfits() judge this table before the commit';
+CREATE FUNCTION outbox.follow_tables()
+RETURNS event_trigger LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET jit = off AS $$
+DECLARE
+    tables oid[];
+BEGIN
+    IF outbox.is_restore() THEN
+        RETURN;
+    ELSIF TG_TAG IN ('CREATE TRIGGER', 'ALTER TRIGGER') THEN
+        PERFORM outbox.capture_precede(d.objid) FROM pg_event_trigger_ddl_commands() d WHERE d.object_type = 'trigger';
+        RETURN;
+    ELSIF TG_TAG = 'ALTER SCHEMA' THEN
+        tables := ARRAY(SELECT c.oid FROM pg_event_trigger_ddl_commands() d JOIN pg_class c ON c.relnamespace = d.objid
+                        WHERE c.relkind IN ('r', 'p'));
+    ELSE
+        tables := ARRAY(SELECT d.objid FROM pg_event_trigger_ddl_commands() d
+                        WHERE d.object_type IN ('table', 'table column') AND d.schema_name <> 'pg_temp');
+    END IF;
+    PERFORM outbox.check_fit_at_commit(t) FROM unnest(tables) t;
+    IF starts_with(TG_TAG, 'ALTER') THEN
+        PERFORM outbox.capture_move_table(c.oid, former)
+        FROM pg_class c, format('%I.%I', (SELECT n.nspname FROM pg_namespace n WHERE n.oid = c.relnamespace), c.relname) former
+        WHERE c.oid = ANY (tables) AND c.relhastriggers AND former <> c.oid::regclass::text;
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.follow_tables() IS
+'event trigger: records the former names of captured tables, and has changed tables judged at the commit';
+CREATE EVENT TRIGGER outbox_follow_tables ON ddl_command_end
+    WHEN TAG IN ('CREATE SCHEMA', 'CREATE TABLE', 'CREATE TABLE AS', 'SELECT INTO', 'CREATE TRIGGER',
+                 'ALTER SCHEMA', 'ALTER TABLE', 'ALTER INDEX', 'ALTER TRIGGER')
+    EXECUTE FUNCTION outbox.follow_tables();
+ALTER EVENT TRIGGER outbox_follow_tables ENABLE ALWAYS;
+COMMENT ON EVENT TRIGGER outbox_follow_tables IS 'refuses a migration after which a capture would miss changes';
 
 -- ---- sql/install/capture/drops.sql
 
+CREATE OR REPLACE FUNCTION outbox.refuse_drop()
+RETURNS event_trigger LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET jit = off AS $$
+DECLARE
+    triggers oid[];
+    dropped  record;
+    ended    outbox.rules;
+    replaced text[] := '{}';
+    is_restore boolean := outbox.is_restore();
+BEGIN
+    -- The first three tear a database down. pg_restore --clean, uncapture() and unadopt() send DROP TRIGGER.
+    IF TG_TAG IN ('DROP SCHEMA', 'DROP OWNED', 'DROP EXTENSION')
+       OR TG_TAG = 'DROP TRIGGER' AND (is_restore OR current_setting('outbox_drop.is_meant', true) = 'on')
+       OR TG_TAG IN ('DROP TABLE', 'DROP TRIGGER') AND current_setting('outbox.allow_reset', true) = 'on' THEN
+        RETURN;
+    END IF;
+    IF TG_TAG = 'ALTER TABLE' AND NOT is_restore THEN
+        PERFORM outbox.capture_drop_key(i.indrelid, ARRAY(
+            SELECT a.attname::text FROM pg_attribute a
+            WHERE a.attrelid = i.indrelid AND a.attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1])))
+        FROM pg_index i
+        WHERE i.indisunique AND i.indexrelid = ANY (ARRAY(
+            SELECT d.objid FROM pg_event_trigger_dropped_objects() d WHERE d.object_type = 'index'));
+    END IF;
+    -- With --clean, a restore drops keys and indexes first, but not for pg_restore -t.
+    IF is_restore AND TG_TAG IN ('ALTER TABLE', 'DROP INDEX') THEN
+        PERFORM set_config('outbox_restore.cleans', 'on', false);
+    END IF;
+    triggers := ARRAY(SELECT d.objid FROM pg_event_trigger_dropped_objects() d WHERE d.object_type = 'trigger');
+    FOR dropped IN
+        SELECT d.objid, format('%I.%I', d.address_names[1], d.address_names[2]) AS table_name
+        FROM pg_event_trigger_dropped_objects() d
+        WHERE d.object_type = 'trigger' AND NOT d.is_temporary
+          -- Our triggers can be renamed. But if one was made while the command waited, only its name is known.
+          AND (d.address_names[3] ~ '^[_!]{0,1}outbox_(capture_|adopted$)'
+               OR EXISTS (SELECT FROM pg_trigger t JOIN pg_proc p ON p.oid = t.tgfoid
+                          WHERE t.oid = d.objid AND starts_with(p.proname, 'outbox_adopted_'))
+               OR EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.oid = d.objid AND t.kind = 'capture' OFFSET 0))
+    LOOP
+        IF NOT EXISTS (SELECT FROM pg_trigger t WHERE t.oid = dropped.objid) THEN
+            RAISE serialization_failure USING
+                MESSAGE = format('table %s was captured or adopted concurrently', dropped.table_name),
+                HINT = 'Retry the transaction.';
+        END IF;
+
+        -- Such a dump is older than the trigger, or it would have dropped that too.
+        IF is_restore AND TG_TAG = 'DROP TABLE' AND current_setting('outbox_restore.cleans', true) = 'on'
+           AND NOT EXISTS (SELECT FROM pg_trigger t JOIN pg_index i ON i.indrelid = t.tgrelid
+                           WHERE t.oid = dropped.objid AND i.indisprimary)
+        THEN
+            replaced := replaced || dropped.table_name;
+            CONTINUE;
+        END IF;
+
+        SELECT r.* INTO ended FROM outbox.rule_triggers t JOIN outbox.rules r USING (kind, id, target)
+        WHERE t.oid = dropped.objid AND t.for_each_row;
+        IF FOUND AND NOT EXISTS (SELECT FROM outbox.rules r
+                                 WHERE r.kind = ended.kind AND r.id = ended.id AND r.target <> ended.target
+                                   AND r.carrier <> ALL (triggers)) THEN
+            RAISE dependent_objects_still_exist USING
+                MESSAGE = format('cannot drop what capture "%s" of table %s needs', ended.name, dropped.table_name),
+                DETAIL = 'The capture would end, and later rows would commit without events.',
+                HINT = format('Before this command, run SELECT outbox.uncapture(%L, %L); To keep getting events, '
+                              'call outbox.capture() after it, in the same transaction.',
+                              dropped.table_name, ended.name);
+        END IF;
+
+        IF TG_TAG IN ('DROP TABLE', 'DROP TRIGGER') AND EXISTS (
+            SELECT FROM pg_trigger own JOIN outbox.adoptions a ON a."table" = own.tgrelid AND a.function = own.tgfoid
+            WHERE own.oid = dropped.objid
+              AND NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgfoid = own.tgfoid AND t.oid <> ALL (triggers)))
+        THEN
+            RAISE dependent_objects_still_exist USING
+                MESSAGE = format('cannot drop table %s or its trigger because it is adopted', dropped.table_name),
+                DETAIL = 'The adoption would end, and later rows would not be forwarded.',
+                HINT = format('Before this command, run SELECT outbox.unadopt(%L); To keep getting events, '
+                              'call outbox.adopt() after it, in the same transaction.', dropped.table_name);
+        END IF;
+    END LOOP;
+    FOR dropped IN SELECT DISTINCT unnest(replaced) AS table_name LOOP
+        RAISE WARNING 'the restore ends a capture or an adoption of table %', dropped.table_name USING
+            HINT = 'Afterwards, repeat each call that outbox.captures or outbox.adoptions does not list.';
+    END LOOP;
+END $$;
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'protect_table', NULL, '2.0.0');
 
 -- ---- sql/update/conditions.sql
@@ -1285,8 +2517,52 @@ CALL outbox.declare_reason('sidecar_denied', 'critical', found_by => 'outbox.den
     remedy => 'Permit the NATS user to publish to the subjects of the events, or restart the sidecar with another '
               'login. The view outbox.stat_errors names a denied subject.');
 
+-- ---- sql/install/bridge/worker.sql
+
+CREATE OR REPLACE FUNCTION outbox.bridge_request(max_rows integer, max_bytes integer, OUT conninfo text, OUT request jsonb)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    most integer := current_setting('outbox.max_pending')::integer;
+BEGIN
+    -- Each event takes two entries, for its aggregate and its id. Half of the entries are left to others.
+    max_rows := least(max_rows, current_setting('outbox.max_open_aggregates')::integer / 4);
+    IF most > 0 THEN
+        max_rows := (SELECT greatest(least(max_rows, most - coalesce(sum(s.backlog), 0)), 0) FROM outbox.status() s
+                     WHERE s.database = current_database());
+    END IF;
+    RETURN QUERY
+        SELECT b.conninfo, b.progress || jsonb_build_object(
+                   'protocol', 2, 'version', outbox.library_version(),
+                   'rows', max_rows, 'bytes', max_bytes, 'stream', current_setting('outbox.stream'),
+                   'keep', extract(epoch FROM CASE WHEN EXISTS (TABLE outbox.stream_loss) THEN '100 years'
+                                                   WHEN outbox.replay_needs_source() THEN 2 * b.keep
+                                                   ELSE b.keep END),
+                   'position', coalesce(outbox.last_position(), 0), 'asked_at', now(),
+                   -- This is where outbox.jump_target() leads, too.
+                   'clock', least(1e6 * extract(epoch FROM now() - timestamptz '2026-01-01 UTC'), 4e15)::bigint,
+                   'configured_at', (SELECT s.configured_at FROM outbox.bridge_saved s),
+                   'queues', coalesce(b.progress->'queues', '0'))
+               || jsonb_strip_nulls(jsonb_build_object('replays', (
+                   SELECT jsonb_agg(j.batch_id ORDER BY j.batch_id) FROM outbox.replay_job j
+                   WHERE j.state IN ('queued', 'running', 'stopped') AND j.source <> 'verify')))
+        FROM outbox.bridge_source b;
+END $$;
+
 -- ---- sql/install/bridge/gaps.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge_record_gap(held jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    newest record;
+    gap outbox.bridge_gap;
+BEGIN
+    SELECT l.position, l.created_at INTO newest FROM outbox.log l ORDER BY l.position DESC LIMIT 1;
+    gap.after := coalesce((held->>'reserved')::bigint, newest.position, 0);
+    gap.up_to := outbox.last_position();
+    gap.began_at := coalesce((held->>'at')::timestamptz, newest.created_at, '-infinity');
+    gap.ended_at := clock_timestamp();
+    INSERT INTO outbox.bridge_gap SELECT gap.* WHERE gap.after < gap.up_to ON CONFLICT DO NOTHING;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('reader', 'EXECUTE', 'check_takeovers', '1.4.0');
 
 -- ---- sql/install/replay/repeats.sql
@@ -1296,6 +2572,23 @@ VALUES ('reader', 'EXECUTE', 'check_log_replay', '2.0.0');
 
 -- ---- sql/install/replay/handover.sql
 
+CREATE OR REPLACE FUNCTION outbox.plan_from_source(job outbox.replay_job, horizon jsonb) RETURNS outbox.replay_job
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    asked CONSTANT outbox.replay_job := job;
+BEGIN
+    IF (horizon->>'up_to')::timestamptz >= job.from_time THEN
+        RETURN NULL;
+    END IF;
+    PERFORM outbox.report_rewind(b.rewound_at, false) FROM outbox.bridge_source b WHERE b.rewound_at >= job.from_time;
+    job.to_position := 0;
+    job.takeover_from_time := job.from_time;
+    job.takeover_position := outbox.last_position();
+    job.takeover_by_aggregate := horizon @> '{"by_aggregate": true}';
+    PERFORM outbox.report_overtaking(outbox.overtaking_position(job, false), false,
+                                     'Replay whole aggregates: ' || outbox.unfiltered_replay(asked));
+    RETURN job;
+END $$;
 CALL outbox.fix_settings('outbox.plan_handed_replay');
 
 -- ---- sql/install/bridge/queues.sql
@@ -1320,13 +2613,118 @@ VALUES ('monitor', 'SELECT', 'erasures', '1.2.0');
 
 CALL outbox.copy_comments('outbox.queued_message', 'outbox.queued_bare');
 
+-- ---- sql/install/erase/bridge.sql
+
+CREATE OR REPLACE FUNCTION outbox.bridge_erase_parked(erasure jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    step jsonb := jsonb_build_object(
+        'type', outbox.from_hex(erasure->>'type'), 'id', outbox.from_hex(erasure->>'id'), 'own_source', true,
+        'position', coalesce(outbox.last_position(), 0),
+        'ids', (SELECT coalesce(jsonb_object_agg(i, true), '{}') FROM jsonb_array_elements_text(erasure->'ids') i));
+BEGIN
+    PERFORM outbox.discard_messages(ARRAY[p.subscription], p.id, true)
+    FROM outbox.erase_parked(step) e
+    JOIN outbox.parked_message p ON p.subscription = e.subscription AND p.id = e.id
+    CROSS JOIN LATERAL (SELECT (p.message).*) m
+    WHERE e.is_proven
+      AND (step->'ids' ? m.event_id::text
+           OR substring(coalesce(m.headers->>'ce-sequence', m.payload->>'sequence') FROM '^0?([0-9]{1,18})$')::bigint
+              <= (erasure->>'position')::bigint AND (SELECT outbox.has_own_source()));
+    IF FOUND THEN
+        PERFORM outbox.tell_consumers(false);
+    END IF;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.bridge_erased(answer jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    highest bigint := coalesce(outbox.last_position(), 0);
+    lowest bigint := (SELECT min(l.position) FROM outbox.log l);
+    confirmed uuid := answer#>>'{erased, call}';
+    reached uuid := answer#>>'{erased, ids, 1999}';
+    e record;
+BEGIN
+    UPDATE outbox.erasures r SET source_cut = coalesce(r.source_cut, '{}') || jsonb_build_object('after', reached)
+    WHERE NOT r.at_source AND r.call = confirmed AND reached IS NOT NULL;
+    -- Some of the events may have arrived during the call. From now on none can.
+    FOR e IN
+        UPDATE outbox.erasures r SET at_source = true, source_cut = NULL, position = greatest(r.position, (
+            SELECT max(v.position) FROM outbox.erase_events(
+                jsonb_build_object('type', r.aggregate_type, 'id', r.aggregate_id, 'position', highest)) v
+            WHERE v.event_id::text IN (SELECT jsonb_object_keys(r.source_cut->'ids'))))
+        WHERE NOT r.at_source AND r.call = confirmed AND reached IS NULL
+        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at,
+                  r.erased_by AS by, r.call
+    LOOP
+        PERFORM outbox.erase_record(to_jsonb(e));
+    END LOOP;
+    -- RESERVE makes positions rise from one sidecar to the next, so another one's position holds for this log too.
+    -- A spare may not have reached it yet, but needs it to replay the other's events after a takeover.
+    FOR e IN
+        INSERT INTO outbox.erasures AS r
+        SELECT DISTINCT ON (x.type, x.id) outbox.from_hex(x.type), outbox.from_hex(x.id),
+               least(coalesce(x.position, 0), highest), x.at, outbox.from_hex(x.by), true, x.call,
+               CASE WHEN x.position > highest THEN jsonb_build_object('position', x.position) END
+        FROM jsonb_to_recordset(answer->'erasures')
+            x (type text, id text, position bigint, at timestamptz, by text, call uuid)
+        ORDER BY x.type, x.id, x.position DESC NULLS LAST, x.at DESC
+        ON CONFLICT ON CONSTRAINT erasures_pkey DO UPDATE
+        SET position = greatest(r.position, excluded.position), erased_at = greatest(r.erased_at, excluded.erased_at),
+            source_cut = CASE WHEN excluded.source_cut->'position' > coalesce(r.source_cut->'position', '0')
+                              THEN coalesce(r.source_cut, '{}') || excluded.source_cut ELSE r.source_cut END
+        WHERE r.position < excluded.position OR r.erased_at < excluded.erased_at
+        RETURNING r.aggregate_type AS type, r.aggregate_id AS id, r.position, r.erased_at AS at,
+                  r.erased_by AS by, r.call
+    LOOP
+        IF e.position >= lowest THEN
+            PERFORM outbox.erase_record(to_jsonb(e)), outbox.erase_data(to_jsonb(e));
+        END IF;
+    END LOOP;
+    -- This sidecar's own call removes and counts its parked messages itself.
+    IF answer ? 'erasures' THEN
+        PERFORM outbox.bridge_erase_parked(x) FROM jsonb_array_elements(answer->'erasures') x
+        WHERE (coalesce(x->>'part_of', x->>'call')::uuid = confirmed) IS NOT TRUE
+          AND (EXISTS (SELECT FROM outbox.parked_message p WHERE (p.message).aggregate_type IS NULL)
+               OR outbox.from_hex(x->>'id') IN (SELECT (p.message).aggregate_id FROM outbox.parked_message p));
+    END IF;
+END $$;
+
 -- ---- sql/install/erase/erase.sql
 
+CREATE OR REPLACE FUNCTION outbox.erase_start(aggregate_type text, aggregate_id text, dry_run boolean) RETURNS jsonb
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT jsonb_build_object(
+        'type', $1, 'id', $2, 'dry_run', $3, 'by', session_user, 'at', clock_timestamp(),
+        'call', gen_random_uuid(), 'commit', current_setting('synchronous_commit'),
+        'own_source', outbox.has_own_source(),
+        'position', greatest(outbox.last_position(), (SELECT max(l.position) FROM outbox.log l), 0))
+$$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 VALUES ('operator', 'EXECUTE', 'erase', '1.2.0');
 
 -- ---- sql/install/log/reset.sql
 
+CREATE OR REPLACE FUNCTION outbox.reset() RETURNS void LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    used bigint;
+    emptied text;
+BEGIN
+    used := outbox.reset_begin();
+    used := greatest(used, outbox.last_position(), (SELECT max(l.position) FROM outbox.log l), (SELECT max(w.position) FROM outbox.watermark w));
+    -- TRUNCATE writes new files, which takes its time, so tables that have never had a row are left out.
+    SELECT string_agg(format('ONLY %s', c.oid::regclass), ', ' ORDER BY c.oid) INTO emptied FROM pg_class c
+    WHERE c.relnamespace = 'outbox'::regnamespace AND c.relkind = 'r'
+      AND CASE WHEN c.relname ~ '^(log|ledger)_[0-7]$' OR c.relname = ANY ('{delivery, request, pauses, watermark, archive_troubles, replay_job, resets,
+                   verify_runs, verify_finding, stream_mark, stream_loss, backfill_job, discarded_message, erasures,
+                   bridge_gap, bridge_call, handed_replay, stream_first_look, queued_message, queue_room,
+                   inbox, inbox_version, parked_message, subscription_failure, subscription_loss}') THEN pg_relation_size(c.oid) > 0 END;
+    IF emptied IS NOT NULL THEN
+        EXECUTE 'TRUNCATE ' || emptied;
+    END IF;
+    INSERT INTO outbox.watermark (position) SELECT used WHERE used > 0;
+    INSERT INTO outbox.resets DEFAULT VALUES;
+    PERFORM outbox.tell_armed(), outbox.reset_stats();
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) SELECT unnest('{producer, operator}'::text[]), 'EXECUTE', 'reset', '1.1.0';
 
 -- ---- sql/install/enqueue/typed_ids.sql
@@ -1411,6 +2809,78 @@ SELECT unnest('{monitor, reader}'::text[]), 'EXECUTE', 'trace', '1.4.0';
 COMMENT ON COLUMN outbox.lint_functions.oid IS 'the function''s OID';
 COMMENT ON COLUMN outbox.lint_functions.name IS 'its signature';
 COMMENT ON COLUMN outbox.lint_functions.source IS 'its text without comments';
+CREATE OR REPLACE FUNCTION outbox.lint_tables(OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH targets AS (SELECT DISTINCT r.target FROM outbox.rules r WHERE r.kind = 'capture'),
+    tables AS (SELECT t.target, r.relid FROM targets t CROSS JOIN LATERAL outbox.rule_tables(t.target) r (relid))
+    SELECT s.captured::text, 'captured, but not guarded, and others than its owner may write it',
+           'If a trigger is disabled or skips a change, the change is committed without an event.',
+           format('Call outbox.guard(%L, %L, %L).', s.captured, s.aggregate_type, s.aggregate_id), 'info'
+    -- A guard would refuse each change that the capture leaves out on purpose.
+    FROM (SELECT DISTINCT ON (w.captured) w.captured, w.aggregate_type, w.aggregate_id FROM outbox.captures w
+          WHERE num_nulls(w.insert_event, w.update_event, w.delete_event) = 0
+            AND num_nonnulls(w.changed, w.projection) = 0 AND w.on_key_change = 'split'
+            AND NOT EXISTS (SELECT FROM outbox.rule_triggers t JOIN pg_trigger g ON g.oid = t.oid
+                            WHERE t.kind = 'capture' AND t.id = w.id AND t.target = w.captured AND g.tgqual IS NOT NULL)
+            AND (w.unchanged_updates OR num_nonnulls(w.columns, w.except_columns) = 0)
+          ORDER BY w.captured, w.id) s JOIN pg_class c ON c.oid = s.captured
+    WHERE NOT EXISTS (SELECT FROM outbox.rules g WHERE g.kind = 'guard' AND g.target = s.captured)
+      AND EXISTS (SELECT FROM aclexplode(c.relacl) a WHERE a.grantee <> c.relowner AND a.privilege_type IN ('INSERT', 'UPDATE', 'DELETE'))
+    UNION ALL
+    SELECT t.relid::text, 'BEFORE trigger "' || g.tgname || '" may return NULL',
+           'The row is then not written, and there is no event, without an error.',
+           'Raise an error in ' || f.name || ' instead, if the writer should know.', 'info'
+    FROM tables t JOIN pg_trigger g ON g.tgrelid = t.relid AND NOT g.tgisinternal AND g.tgtype & 3 = 3
+         JOIN outbox.lint_functions f ON f.oid = g.tgfoid AND f.source ~* E'\\mreturn\\s+null\\M'
+    UNION ALL
+    SELECT t.relid::text, 'rule "' || w.rulename || '" replaces a command by another',
+           'A command that does not reach the table creates no event.', 'Use a trigger instead of the rule.', 'warning'
+    FROM tables t JOIN pg_rewrite w ON w.ev_class = t.relid AND w.is_instead AND w.ev_type <> '1'
+    UNION ALL
+    SELECT t.relid::text, 'trigger "' || g.tgname || '" is disabled', 'Rows and their events lack the changes that this trigger would make.',
+           'ALTER TABLE ' || t.relid || ' ENABLE TRIGGER ' || quote_ident(g.tgname) || ', or drop it.', 'info'
+    FROM tables t JOIN pg_trigger g ON g.tgrelid = t.relid AND NOT g.tgisinternal AND g.tgenabled = 'D' AND g.tgname !~ '^[_!]{0,1}outbox_'
+    UNION ALL
+    SELECT t.relid::text, 'is a foreign partition below ' || r.kind || ' "' || r.name || '" of ' || r.target,
+           'Two servers commit the row and its event, so a crash can keep one of them. TRUNCATE, and writes on the other '
+           || 'server, go unnoticed.',
+           'Call outbox.' || r.kind || '() on the server that stores the rows, and here only for the local partitions.',
+           'warning'
+    FROM outbox.rules r CROSS JOIN LATERAL outbox.rule_tables(r.target) t (relid)
+         JOIN pg_class c ON c.oid = t.relid AND c.relkind = 'f'
+    UNION ALL
+    SELECT 'publication ' || quote_ident(p.pubname), 'replicates tables of schema outbox',
+           'A subscriber that receives rows of the log stops publishing until outbox.arm() is called.',
+           'List the tables to be published, instead of FOR ALL TABLES.', 'warning'
+    FROM (SELECT DISTINCT t.pubname FROM pg_publication_tables t WHERE t.schemaname = 'outbox') p
+    UNION ALL
+    SELECT 'event trigger outbox_follow_ddl', 'is disabled', 'Captures don''t follow renamed columns, and TRUNCATE of new partitions goes unnoticed.',
+           'ALTER EVENT TRIGGER outbox_follow_ddl ENABLE ALWAYS.', 'error'
+    FROM pg_event_trigger e WHERE e.evtname = 'outbox_follow_ddl' AND e.evtenabled <> 'A'
+    UNION ALL
+    SELECT 'event trigger outbox_follow_triggers', 'is disabled', 'Conditions of new captures run with the rights of the writer.',
+           'ALTER EVENT TRIGGER outbox_follow_triggers ENABLE ALWAYS.', 'error'
+    FROM pg_event_trigger e WHERE e.evtname = 'outbox_follow_triggers' AND e.evtenabled <> 'A'
+$$;
+CREATE OR REPLACE FUNCTION outbox.lint_for(
+    caller oid, OUT object text, OUT problem text, OUT reason text, OUT remedy text, OUT severity text)
+RETURNS SETOF record LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY
+    SELECT * FROM (SELECT * FROM outbox.lint_rules() UNION ALL SELECT * FROM outbox.lint_log()
+                   UNION ALL SELECT * FROM outbox.lint_tables() UNION ALL SELECT * FROM outbox.lint_code()
+                   UNION ALL SELECT * FROM outbox.lint_rights() UNION ALL SELECT * FROM outbox.lint_streams()
+                   UNION ALL SELECT * FROM outbox.lint_adoptions() UNION ALL SELECT * FROM outbox.lint_periods()
+                   UNION ALL SELECT * FROM outbox.lint_attributes() UNION ALL SELECT * FROM outbox.lint_copies()
+                   UNION ALL SELECT * FROM outbox.lint_projections() UNION ALL SELECT * FROM outbox.lint_archive()
+                   UNION ALL SELECT * FROM outbox.lint_search_paths() UNION ALL SELECT * FROM outbox.lint_captures()
+                   UNION ALL SELECT * FROM outbox.lint_moves()) f
+    -- As in outbox.captures, a producer sees only its own tables, unless it may read the whole view.
+    WHERE has_table_privilege(caller, 'outbox.captures', 'SELECT')
+       OR NOT has_function_privilege(caller, 'outbox.uncapture'::regproc, 'EXECUTE')
+       OR f.object IN (SELECT c.oid::regclass::text FROM pg_class c WHERE pg_has_role(caller, c.relowner, 'USAGE'))
+    ORDER BY array_position(ARRAY['error', 'warning', 'info'], f.severity), f.object, f.problem;
+END $$;
 CALL outbox.fix_settings('outbox.lint_for');
 INSERT INTO outbox.privileges VALUES ('monitor', 'EXECUTE', 'lint');
 INSERT INTO outbox.privileges VALUES ('producer', 'EXECUTE', 'lint', NULL, '1.3.0');
@@ -1492,6 +2962,8 @@ INSERT INTO outbox.privileges SELECT 'tenant', 'SELECT', unnest('{own_events, lo
 
 -- ---- sql/install/access/retired.sql
 
+COMMENT ON SEQUENCE outbox.use_returning_instead_of_lastval IS
+'retired; the grants in a dump of an earlier version may name it';
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'public', 'EXECUTE', unnest('{known_progress, library_fits}'::name[]), '1.2.0';
 INSERT INTO outbox.privileges VALUES ('public', 'EXECUTE', 'adoption_valid_headers', NULL, '1.4.0');
@@ -1511,6 +2983,7 @@ BEGIN
         'bridge_identity() RETURNS jsonb',
         'bridge_repeated(rereads boolean, event_id uuid, created_at timestamptz, occurred_at timestamptz,
                          aggregate_type text, aggregate_id text, event_type text, payload bytea) RETURNS uuid',
+        'capture_rename_table(old_name text) RETURNS void',
         'consumer_count_free(subscription integer, order_keys bigint[]) RETURNS integer',
         'consumer_failed(subscription integer, stream_sequence bigint, counts boolean, error text) RETURNS void',
         'consumer_holder(subscription integer, order_key bigint, OUT held_key bigint, OUT waits boolean)',
@@ -1541,7 +3014,11 @@ BEGIN
         'library_fits() RETURNS boolean',
         'refuse_spare() RETURNS void',
         'removed_before_loss(stream text) RETURNS text',
-        'store_queued(queue integer, subscription integer, m outbox.message, age interval) RETURNS boolean']
+        'store_queued(queue integer, subscription integer, m outbox.message, age interval) RETURNS boolean',
+        'taken_name_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record',
+        'taken_names(tables regclass[] DEFAULT NULL, OUT captured regclass, OUT column_name name, OUT problem text,
+                     OUT reason text, OUT remedy text) RETURNS SETOF record',
+        'warn_of_taken_name(tables regclass[], new_name text) RETURNS void']
     LOOP
         name := pg_catalog.split_part(head, '(', 1);
         EXECUTE 'CREATE OR REPLACE FUNCTION outbox.' || head || ' SET search_path = pg_catalog, pg_temp ' ||

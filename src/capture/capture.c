@@ -27,10 +27,13 @@ Datum
 outbox_capture_row(PG_FUNCTION_ARGS)
 {
 	const TriggerData *trigger = outbox_rule_fired(fcinfo, "capture", true);
-	const OutboxRule *rule = outbox_capture_rule(trigger);
+	const OutboxRule *rule;
 	OutboxRowData first;
 	OutboxRowData second;
 
+	if (outbox_rule_is_restored(trigger))
+		return PointerGetDatum(NULL);
+	rule = outbox_capture_rule(trigger);
 	/* A move may be flushed just before the commit, too late for the guard to register if its projection writes. */
 	outbox_guard_start();
 	if (outbox_capture_is_move(rule, trigger))

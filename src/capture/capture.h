@@ -84,7 +84,6 @@ typedef struct OutboxCapture
 	bool		old_values;
 	bool		split_key_changes;
 	bool		warn_on_drift;
-	bool		fail_on_drift;	/* this decides only with the last release's SQL objects */
 
 	const char *money_locale;	/* NULL: money is written as in the locale C */
 	bool		confined;		/* the trigger's WHEN is left to the trigger function */
@@ -96,6 +95,7 @@ typedef struct OutboxCapture
 	bool		locks_first;	/* it runs under the lock of the row's aggregate */
 	bool		locks_later;	/* its result can name aggregates that are not locked yet */
 	SPIPlanPtr	plan;			/* made when it is first called */
+	List	   *virtuals;		/* TargetEntry for each virtual column that it gets */
 
 	OutboxValue	subject;
 	OutboxValue	version;
@@ -148,6 +148,9 @@ extern OutboxFound outbox_capture_find(const OutboxRule *rule, const OutboxRowDa
 extern void outbox_capture_become_owner(const OutboxRule *rule, const char *search_path, OutboxSavedRole *writer);
 extern void outbox_capture_refuse_shadows(const OutboxRule *rule, Oid schema);
 extern const char *outbox_capture_search_path(const OutboxRule *rule);
+
+/* capture_policy.c */
+extern void outbox_capture_check_policies(void (*run)(void *), void *arg);
 
 /* capture_condition.c */
 extern bool outbox_condition_is_confined(const char *when);

@@ -209,6 +209,22 @@ tell_context(void *search_path)
 	errcontext("condition of outbox.capture(), run as the table's owner with search_path %s", (const char *) search_path);
 }
 
+typedef struct Evaluation
+{
+	Node *condition;
+	EState *estate;
+	bool holds;
+} Evaluation;
+
+static void
+run_condition(void *arg)
+{
+	Evaluation *evaluation = arg;
+	ExprState *state = ExecPrepareQual(make_ands_implicit((Expr *) evaluation->condition), evaluation->estate);
+
+	evaluation->holds = ExecQual(state, GetPerTupleExprContext(evaluation->estate));
+}
+
 static bool
 evaluate(const OutboxRule *rule, Node *when, const OutboxRowData *old, const OutboxRowData *new)
 {
@@ -218,8 +234,8 @@ evaluate(const OutboxRule *rule, Node *when, const OutboxRowData *old, const Out
 	const char *search_path = outbox_capture_search_path(rule);
 	ErrorContextCallback callback = {error_context_stack, tell_context, (void *) search_path};
 	Node *node = as_the_writer_sees(when, NULL);
+	Evaluation evaluation = {node, estate};
 	OutboxSavedRole writer;
-	bool result;
 
 	ChangeVarNodes(node, PRS2_OLD_VARNO, INNER_VAR, 0);
 	ChangeVarNodes(node, PRS2_NEW_VARNO, OUTER_VAR, 0);
@@ -229,14 +245,14 @@ evaluate(const OutboxRule *rule, Node *when, const OutboxRowData *old, const Out
 	/* Preparing it already calls the immutable functions. */
 	outbox_capture_become_owner(rule, search_path, &writer);
 	error_context_stack = &callback;
-	result = ExecQual(ExecPrepareQual(make_ands_implicit((Expr *) node), estate), context);
+	outbox_capture_check_policies(run_condition, &evaluation);
 	error_context_stack = callback.previous;
 	ExecDropSingleTupleTableSlot(context->ecxt_innertuple);
 	ExecDropSingleTupleTableSlot(context->ecxt_outertuple);
 	MemoryContextSwitchTo(caller);
 	FreeExecutorState(estate);
 	outbox_role_restore(&writer);
-	return result;
+	return evaluation.holds;
 }
 
 /*

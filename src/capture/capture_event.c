@@ -11,7 +11,6 @@
 #include "utils/snapmgr.h"
 
 #include "log/log.h"
-#include "log/version.h"
 #include "runtime/aggregate_lock.h"
 #include "runtime/settings.h"
 #include "runtime/shmem.h"
@@ -91,18 +90,6 @@ push_header(JsonbParseState **state, const char *name, const char *text)
 }
 
 /*
- * Whether a write fails rather than make a damaged event. It does unless the definition asks for a warning, so an update
- * changes the default without locking a table. Until the update, the default is that of the last release.
- */
-static bool
-fails_on_drift(const OutboxCapture *capture)
-{
-	char reason[OUTBOX_TEXT_SIZE];
-
-	return !capture->warn_on_drift && (capture->fail_on_drift || outbox_version_is_own(reason));
-}
-
-/*
  * Whether to leave out the value of a subject or a header because of this complaint, which may be NULL. The event then
  * says so in *drift. With on_drift => 'error', a complaint is an error.
  */
@@ -111,7 +98,7 @@ leaves_out(const OutboxCapture *capture, const char *what, const char *complaint
 {
 	if (complaint == NULL)
 		return false;
-	if (fails_on_drift(capture))
+	if (!capture->warn_on_drift)
 		ereport(ERROR,
 				(errcode(ERRCODE_INVALID_PARAMETER_VALUE),
 				 errmsg("captured event of \"%s\" cannot have its \"%s\"", capture->aggregate_type, what),
@@ -249,11 +236,10 @@ outbox_capture_tell_drift(const OutboxRule *rule, const OutboxCapture *capture)
 {
 	static Oid	told = InvalidOid;
 	static TimestampTz told_in = 0;
-	bool fails;
+	bool fails = !capture->warn_on_drift;
 
 	if (capture->drift == NULL)
 		return;
-	fails = fails_on_drift(capture);
 	if (!fails && told == rule->root && told_in == GetCurrentStatementStartTimestamp())
 		return;
 	told = rule->root;

@@ -11,7 +11,9 @@
 #include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "funcapi.h"
+#include "nodes/makefuncs.h"
 #include "parser/parse_func.h"
+#include "rewrite/rewriteHandler.h"
 #include "utils/json.h"
 #include "utils/lsyscache.h"
 #include "utils/regproc.h"
@@ -136,6 +138,25 @@ returns_column(Oid function, const char *name)
 	return get_func_result_type(function, NULL, &result) == TYPEFUNC_COMPOSITE && outbox_value_attnum(result, name) != 0;
 }
 
+/* The expressions of the table's virtual generated columns, which a trigger's row lacks. */
+static List *
+load_virtuals(const OutboxRule *rule)
+{
+	Relation root = table_open(rule->root, AccessShareLock);
+	List *virtuals = NIL;
+
+	for (int i = 0; i < rule->desc->natts; i++)
+	{
+		Form_pg_attribute att = TupleDescAttr(rule->desc, i);
+		Var *column = makeVar(1, att->attnum, att->atttypid, att->atttypmod, att->attcollation, 0);
+
+		if (!att->attisdropped && !is_readable(att))
+			virtuals = lappend(virtuals, makeTargetEntry((Expr *) outbox_expand_virtual_columns((Node *) column, root, 1), att->attnum, NULL, false));
+	}
+	table_close(root, NoLock);
+	return virtuals;
+}
+
 /* The function takes (text, row, row). */
 static void
 load_projection(OutboxRule *rule, OutboxCapture *capture, Jsonb *definition)
@@ -149,6 +170,7 @@ load_projection(OutboxRule *rule, OutboxCapture *capture, Jsonb *definition)
 	if (capture->projection == NULL)
 		return;
 	rule->calls_function = true;
+	capture->virtuals = load_virtuals(rule);
 	outbox_role_switch(rule->owner, &writer);
 	capture->function = LookupFuncName(outbox_qualified_names(capture->projection), 3, arguments, true);
 	outbox_role_restore(&writer);
@@ -188,7 +210,6 @@ load(OutboxRule *rule, Jsonb *definition)
 	capture->old_values = outbox_rule_bool(definition, "old_values");
 	capture->split_key_changes = has_all && outbox_rule_bool(definition, "split_key_changes");
 	capture->warn_on_drift = outbox_rule_bool(definition, "warn_on_drift");
-	capture->fail_on_drift = outbox_rule_bool(definition, "fail_on_drift");
 	capture->dataschema = outbox_rule_text(definition, "dataschema");
 	if (rule->key.missing != NULL)
 		note_drift(capture, "key column", rule->key.missing);

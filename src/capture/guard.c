@@ -278,7 +278,7 @@ Datum
 outbox_guard_row(PG_FUNCTION_ARGS)
 {
 	const TriggerData *trigger = outbox_rule_fired(fcinfo, "guard", true);
-	const OutboxRule *rule = rule_of(trigger);
+	const OutboxRule *rule = outbox_rule_is_restored(trigger) ? NULL : rule_of(trigger);
 	OutboxRowData first;
 	OutboxRowData second;
 

@@ -35,6 +35,7 @@ typedef struct OutboxRule
 typedef void (*OutboxRuleLoad)(OutboxRule *rule, Jsonb *definition);
 
 extern const TriggerData *outbox_rule_fired(FunctionCallInfo fcinfo, const char *kind, bool for_row);
+extern bool outbox_rule_is_restored(const TriggerData *trigger);
 extern const OutboxRule *outbox_rule_get(const TriggerData *trigger, const char *kind, OutboxRuleLoad load);
 extern const char *outbox_rule_text(Jsonb *definition, const char *key);
 extern bool outbox_rule_bool(Jsonb *definition, const char *key);

@@ -109,7 +109,7 @@ BEGIN
     END IF;
     SELECT string_agg(DISTINCT quote_ident(a.attname), ', ') INTO unseen
     FROM pg_trigger t JOIN pg_attribute a ON a.attrelid = t.tgrelid AND a.attnum > 0 AND NOT a.attisdropped
-    WHERE t.tgrelid = target AND t.tgname = trigger_name
+    WHERE t.tgrelid = target AND ltrim(t.tgname, '_!') = trigger_name
       AND (t.tgqual::text ~ ':varattno 0 '
            OR EXISTS (SELECT FROM pg_depend d
                       WHERE d.classid = t.tableoid AND d.objid = t.oid AND d.refclassid = 'pg_class'::regclass
@@ -197,7 +197,7 @@ BEGIN
         'update_event', CASE WHEN all_events THEN pg_catalog.concat(type, '.updated') ELSE update_event END,
         'delete_event', CASE WHEN all_events THEN pg_catalog.concat(type, '.deleted') ELSE delete_event END,
         'truncate_event', CASE WHEN on_truncate OPERATOR(pg_catalog.=) 'event' THEN coalesce(truncate_event, pg_catalog.concat(type, '.truncated')) END,
-        'changed_columns', changed, 'columns', columns, 'except_columns', except_columns,
+        'condition', condition, 'changed_columns', changed, 'columns', columns, 'except_columns', except_columns,
         'projection', CASE WHEN function IS NOT NULL THEN outbox.capture_projection(target, function) END,
         'old_values', coalesce(old_values, false), 'unchanged_updates', coalesce(unchanged_updates, false),
         'split_key_changes', on_key_change OPERATOR(pg_catalog.=) 'split',
@@ -228,9 +228,10 @@ BEGIN
         END IF;
     END LOOP;
     PERFORM outbox.shared_type_notice(target, type);
-    PERFORM outbox.capture_check_copy(target);
     PERFORM outbox.capture_check_condition(
         target, pg_catalog.concat(outbox.rule_trigger_prefix('capture', rule_id), 'update'), settings);
+    PERFORM outbox.order_captures(target);
+    PERFORM outbox.capture_check_copy(target);
 END $$;
 COMMENT ON FUNCTION outbox.capture IS
 'turns changes of a table''s rows into events, by triggers. See docs/capture.md.
@@ -256,7 +257,8 @@ COMMENT ON FUNCTION outbox.capture IS
 - `replicated` also captures rows that arrive by logical replication.
 - `on_drift` decides whether writes raise an `error` or only a `warning` after a named column or the projection was dropped,
   and if the value of a column is not a valid subject or header.
-- `name` identifies the capture, and a second call with the same name replaces it. Captures with different names fire in the order of their creation';
+- `name` identifies the capture, and a second call with the same name replaces it. That call must not omit an operation or the condition,
+  or publish a further column without naming it. Captures with different names fire in the order of their creation';
 CALL outbox.fix_settings('outbox.capture');
 
 CREATE FUNCTION outbox.capture_has_truncate_event(target regclass, name text)

@@ -12,16 +12,23 @@ DECLARE
     dropped  record;
     ended    outbox.rules;
     replaced text[] := '{}';
-    is_restore boolean := NOT current_setting('check_function_bodies')::boolean
-                          AND NOT current_setting('row_security')::boolean
-                          AND current_setting('application_name') IN ('pg_restore', 'psql');
+    is_restore boolean := outbox.is_restore();
 BEGIN
-    -- pg_restore --clean and outbox.uncapture() send DROP TRIGGER. The other commands tear a database down.
-    IF TG_TAG IN ('DROP TRIGGER', 'DROP SCHEMA', 'DROP OWNED', 'DROP EXTENSION')
-       OR TG_TAG = 'DROP TABLE' AND current_setting('outbox.allow_reset', true) = 'on' THEN
+    -- The first three tear a database down. pg_restore --clean, uncapture() and unadopt() send DROP TRIGGER.
+    IF TG_TAG IN ('DROP SCHEMA', 'DROP OWNED', 'DROP EXTENSION')
+       OR TG_TAG = 'DROP TRIGGER' AND (is_restore OR current_setting('outbox_drop.is_meant', true) = 'on')
+       OR TG_TAG IN ('DROP TABLE', 'DROP TRIGGER') AND current_setting('outbox.allow_reset', true) = 'on' THEN
         RETURN;
     END IF;
-    -- Each dump begins with those two settings. With --clean it drops keys and indexes first, but not for pg_restore -t.
+    IF TG_TAG = 'ALTER TABLE' AND NOT is_restore THEN
+        PERFORM outbox.capture_drop_key(i.indrelid, ARRAY(
+            SELECT a.attname::text FROM pg_attribute a
+            WHERE a.attrelid = i.indrelid AND a.attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1])))
+        FROM pg_index i
+        WHERE i.indisunique AND i.indexrelid = ANY (ARRAY(
+            SELECT d.objid FROM pg_event_trigger_dropped_objects() d WHERE d.object_type = 'index'));
+    END IF;
+    -- With --clean, a restore drops keys and indexes first, but not for pg_restore -t.
     IF is_restore AND TG_TAG IN ('ALTER TABLE', 'DROP INDEX') THEN
         PERFORM set_config('outbox_restore.cleans', 'on', false);
     END IF;
@@ -30,8 +37,10 @@ BEGIN
         SELECT d.objid, format('%I.%I', d.address_names[1], d.address_names[2]) AS table_name
         FROM pg_event_trigger_dropped_objects() d
         WHERE d.object_type = 'trigger' AND NOT d.is_temporary
-          -- A capture's trigger can be renamed. But if it was made while the command waited, only its name is known.
-          AND (d.address_names[3] ~ '^outbox_(capture_|adopted$)'
+          -- Our triggers can be renamed. But if one was made while the command waited, only its name is known.
+          AND (d.address_names[3] ~ '^[_!]{0,1}outbox_(capture_|adopted$)'
+               OR EXISTS (SELECT FROM pg_trigger t JOIN pg_proc p ON p.oid = t.tgfoid
+                          WHERE t.oid = d.objid AND starts_with(p.proname, 'outbox_adopted_'))
                OR EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.oid = d.objid AND t.kind = 'capture' OFFSET 0))
     LOOP
         IF NOT EXISTS (SELECT FROM pg_trigger t WHERE t.oid = dropped.objid) THEN
@@ -50,7 +59,7 @@ BEGIN
         END IF;
 
         SELECT r.* INTO ended FROM outbox.rule_triggers t JOIN outbox.rules r USING (kind, id, target)
-        WHERE t.oid = dropped.objid AND t.for_each_row;
+        WHERE t.oid = dropped.objid;
         IF FOUND AND NOT EXISTS (SELECT FROM outbox.rules r
                                  WHERE r.kind = ended.kind AND r.id = ended.id AND r.target <> ended.target
                                    AND r.carrier <> ALL (triggers)) THEN
@@ -62,14 +71,14 @@ BEGIN
                               dropped.table_name, ended.name);
         END IF;
 
-        IF TG_TAG = 'DROP TABLE' AND EXISTS (
+        IF TG_TAG IN ('DROP TABLE', 'DROP TRIGGER') AND EXISTS (
             SELECT FROM pg_trigger own JOIN outbox.adoptions a ON a."table" = own.tgrelid AND a.function = own.tgfoid
             WHERE own.oid = dropped.objid
               AND NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgfoid = own.tgfoid AND t.oid <> ALL (triggers)))
         THEN
             RAISE dependent_objects_still_exist USING
-                MESSAGE = format('cannot drop table %s because it is adopted', dropped.table_name),
-                DETAIL = 'The rows of a table that takes its place would not be forwarded.',
+                MESSAGE = format('cannot drop table %s or its trigger because it is adopted', dropped.table_name),
+                DETAIL = 'The adoption would end, and later rows would not be forwarded.',
                 HINT = format('Before this command, run SELECT outbox.unadopt(%L); To keep getting events, '
                               'call outbox.adopt() after it, in the same transaction.', dropped.table_name);
         END IF;

@@ -42,9 +42,7 @@ BEGIN
                 USING renamed || jsonb_build_object('id', rule.id, 'target', rule.target::oid);
         END IF;
     END LOOP;
-    IF FOUND THEN
-        PERFORM outbox.warn_of_taken_name(tables, new_name);
-    END IF;
+    PERFORM outbox.check_fit_at_commit(t) FROM unnest(tables) t;
     RETURN 0;
 END $$;
 COMMENT ON FUNCTION outbox.rule_rename_column(oid, text, text) IS

@@ -40,14 +40,15 @@ COMMENT ON FUNCTION outbox.uncorrected_captures IS
 CREATE FUNCTION outbox.after_triggers(target regclass, OUT has_any boolean, OUT renames text)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT count(*) > 0,
-           CASE WHEN bool_or(g.tgname < 'outbox_capture_' AND NOT g.tginitdeferred) THEN string_agg(
+           CASE WHEN bool_or(NOT g.tginitdeferred AND g.tgname < ANY (ARRAY(
+               SELECT c.tgname
+               FROM outbox.rule_triggers t JOIN pg_trigger c ON c.oid = t.oid JOIN outbox.rules r USING (kind, id, target)
+               WHERE t.kind = 'capture' AND t.target = $1 AND t.for_each_row
+                 AND (c.tgqual IS NOT NULL OR NOT r.definition ?& '{insert_event, update_event, delete_event}'))))
+           THEN string_agg(
                format('ALTER TRIGGER %I ON %s RENAME TO %I;', g.tgname, g.tgrelid::regclass, 'z_' || g.tgname),
                ' ' ORDER BY g.tgname DESC, g.tgrelid) END
-    FROM pg_trigger g
-    WHERE g.tgrelid = ANY (ARRAY(SELECT outbox.rule_tables(target) UNION SELECT pg_partition_ancestors(target)))
-      -- The low two bits of tgtype are ROW and BEFORE.
-      AND g.tgtype & 3 = 1 AND NOT g.tgisinternal AND g.tgparentid = 0
-      AND g.tgname <> 'outbox_adopted' AND NOT EXISTS (SELECT FROM outbox.rule_triggers t WHERE t.oid = g.oid)
+    FROM outbox.user_triggers(target) g
 $$;
 COMMENT ON FUNCTION outbox.after_triggers IS
 'whether a table has AFTER row triggers of the user. If one fires before the captures, statements that change that';

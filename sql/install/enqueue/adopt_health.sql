@@ -89,7 +89,8 @@ BEGIN
         FROM recorded f
         JOIN pg_namespace n ON n.nspname = f.name[1]
         JOIN pg_class c ON c.relnamespace = n.oid AND c.relname = f.name[2] AND c.relkind IN ('r', 'p')
-        WHERE NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgrelid = c.oid AND t.tgname = 'outbox_adopted');
+        WHERE NOT EXISTS (SELECT FROM pg_trigger t JOIN pg_proc p ON p.oid = t.tgfoid
+                          WHERE t.tgrelid = c.oid AND starts_with(p.proname, 'outbox_adopted_'));
 END $$;
 COMMENT ON FUNCTION outbox.adoption_name_findings IS
 'tables that have taken the name of an adopted one, for outbox.health()';
@@ -101,11 +102,13 @@ BEGIN
     RETURN QUERY
         SELECT 'adoption_disabled',
                format('the trigger of table %s is disabled, so its rows are not forwarded', a."table"),
-               format('As role %s, run ALTER TABLE %2$s ENABLE TRIGGER outbox_adopted; to forward the missed rows, run '
+               format('As role %s, run ALTER TABLE %2$s ENABLE TRIGGER %3$I; to forward the missed rows, run '
                       'SELECT outbox.unadopt(%2$L); and adopt the table again with those rows as backlog. '
                       'They then arrive after newer rows.',
-                      c.relowner::regrole, a."table")
-        FROM outbox.adoptions a JOIN pg_class c ON c.oid = a."table" WHERE NOT a.enabled;
+                      c.relowner::regrole, a."table", t.tgname)
+        FROM outbox.adoptions a JOIN pg_class c ON c.oid = a."table"
+        JOIN pg_trigger t ON t.tgrelid = c.oid AND t.tgfoid = a.function
+        WHERE NOT a.enabled;
     -- Planning these would slow outbox.health() down for those who adopt nothing.
     IF EXISTS (SELECT FROM pg_proc p WHERE p.proname LIKE E'outbox\\_adopted\\_%') THEN
         RETURN QUERY SELECT * FROM outbox.adoption_column_findings();

@@ -88,6 +88,11 @@ DECLARE
 BEGIN
     -- A partition may have the trigger from an ancestor.
     IF outbox_table <> %1$L THEN
+        -- pg_restore -j can create that trigger before it has filled the partitions.
+        IF current_setting('row_security') = 'off' AND current_setting('application_name') = 'pg_restore'
+           AND pg_partition_root(TG_RELID) <> TG_RELID THEN
+            RETURN NULL;
+        END IF;
         outbox_table := coalesce((SELECT a.relid FROM pg_partition_ancestors(TG_RELID) a
                                   WHERE (SELECT t.tgparentid = 0 FROM pg_trigger t
                                          WHERE t.tgrelid = a.relid AND t.tgname = TG_NAME)), TG_RELID::regclass);

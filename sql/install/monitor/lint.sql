@@ -50,7 +50,7 @@ RETURNS SETOF record LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp A
     UNION ALL
     SELECT t.relid::text, 'trigger "' || g.tgname || '" is disabled', 'Rows and their events lack the changes that this trigger would make.',
            'ALTER TABLE ' || t.relid || ' ENABLE TRIGGER ' || quote_ident(g.tgname) || ', or drop it.', 'info'
-    FROM tables t JOIN pg_trigger g ON g.tgrelid = t.relid AND NOT g.tgisinternal AND g.tgenabled = 'D' AND NOT starts_with(g.tgname, 'outbox_')
+    FROM tables t JOIN pg_trigger g ON g.tgrelid = t.relid AND NOT g.tgisinternal AND g.tgenabled = 'D' AND g.tgname !~ '^[_!]{0,1}outbox_'
     UNION ALL
     SELECT t.relid::text, 'is a foreign partition below ' || r.kind || ' "' || r.name || '" of ' || r.target,
            'Two servers commit the row and its event, so a crash can keep one of them. TRUNCATE, and writes on the other '
@@ -164,9 +164,7 @@ BEGIN
                    UNION ALL SELECT * FROM outbox.lint_attributes() UNION ALL SELECT * FROM outbox.lint_copies()
                    UNION ALL SELECT * FROM outbox.lint_projections() UNION ALL SELECT * FROM outbox.lint_archive()
                    UNION ALL SELECT * FROM outbox.lint_search_paths() UNION ALL SELECT * FROM outbox.lint_captures()
-                   UNION ALL SELECT * FROM outbox.lint_moves()
-                   UNION ALL SELECT t.captured::text, t.problem, t.reason, t.remedy, 'warning'
-                             FROM outbox.taken_names() t) f
+                   UNION ALL SELECT * FROM outbox.lint_moves()) f
     -- As in outbox.captures, a producer sees only its own tables, unless it may read the whole view.
     WHERE has_table_privilege(caller, 'outbox.captures', 'SELECT')
        OR NOT has_function_privilege(caller, 'outbox.uncapture'::regproc, 'EXECUTE')

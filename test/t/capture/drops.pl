@@ -23,6 +23,9 @@ my $RENAME = qq{ALTER TABLE app."T" RENAME TO former; $CREATE};
 my $RENAME_TRIGGERS = q{SELECT format('ALTER TRIGGER %I ON app."T" RENAME TO %I', tgname, 'x' || tgname)
 	FROM pg_trigger WHERE tgrelid = 'app."T"'::regclass \gexec
 	SELECT};
+my $DROP_TRIGGERS = q{SELECT format('DROP TRIGGER %I ON app."T"', tgname) FROM pg_trigger
+	WHERE tgrelid = 'app."T"'::regclass \gexec
+	SELECT};
 my $DUMP_SETTINGS = 'SET check_function_bodies = off; SET row_security = off';
 my $REFUSED = qr/ERROR: +2BP01:/;
 
@@ -74,7 +77,8 @@ sub check_refusals
 	foreach my $case (
 		[ 'drop and create', $CREATE, 'SELECT', "$DROP; $CREATE" ],
 		[ 'swap and drop', $CREATE, $RENAME, 'DROP TABLE app.former' ],
-		$ending eq 'uncapture' ? [ 'drop with renamed triggers', $CREATE, $RENAME_TRIGGERS, "$DROP; $CREATE" ] : (),
+		[ 'drop with renamed triggers', $CREATE, $RENAME_TRIGGERS, "$DROP; $CREATE" ],
+		$db eq 'postgres' ? [ 'DROP TRIGGER', $CREATE, 'SELECT', $DROP_TRIGGERS ] : (),
 		[ 'drop a partitioned table', $PARTITIONED, 'SELECT', "$DROP; $CREATE" ])
 	{
 		my ($name, $create, $before, $drop) = @$case;

@@ -141,10 +141,9 @@ foreach my $format ('plain', 'custom')
 	$node->safe_psql($db, "CREATE DATABASE copy_$format");
 	my @restore = ('pg_restore', '--exit-on-error', '-j', 2, '--dbname', "copy_$format", $file);
 
-	# In one call, pg_restore -j can create a partitioned table's triggers before it has filled the partitions.
-	$node->command_ok([ @restore, '--section=pre-data', '--section=data' ], 'custom: filled') if $format eq 'custom';
+	delete local $ENV{PGAPPNAME};
 	$node->command_ok($format eq 'plain' ? [ 'psql', '-X', '-q', '-v', 'ON_ERROR_STOP=1', '-f', $file, "copy_$format" ]
-		: [ @restore, '--section=post-data' ], "$format: restored");
+		: [ @restore ], "$format: restored");
 	is($node->safe_psql("copy_$format", $state), $before, "$format: the same captures");
 	is($node->safe_psql("copy_$format", 'SELECT count(*) FROM outbox.captures'), 3, "$format: not that of a dropped table");
 	is($node->safe_psql("copy_$format", $triggers), $triggers_before, "$format: the same triggers");

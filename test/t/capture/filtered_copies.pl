@@ -1,5 +1,5 @@
-# A copy by conditions gets no corrections. capture() and lint() say when it can go stale, and their remedy publishes
-# nothing that the conditions keep back.
+# A copy by conditions gets no corrections, so its captures fire before the user's triggers. Where they cannot,
+# capture() and lint() say that it can go stale, and their remedy publishes nothing that the conditions keep back.
 
 use strict;
 use warnings;
@@ -42,6 +42,7 @@ BEGIN
     UPDATE articles SET number = concat(number, TG_ARGV[0]) WHERE id = NEW.id;
     RETURN NULL;
 END $$;
+CREATE FUNCTION shown(boolean) RETURNS boolean RETURN $1;
 SQL
 
 my $partitioned = 'PARTITION BY LIST (id); CREATE TABLE part PARTITION OF articles DEFAULT';
@@ -52,16 +53,31 @@ foreach my $case (
 {
 	my ($name, $layout, $captured, $triggered) = @$case;
 
-	as_owner(<<"SQL");
-CREATE TABLE articles (id int PRIMARY KEY, is_public boolean, number text) $layout;
+	my $create = "CREATE TABLE articles (id int PRIMARY KEY, is_public boolean, number text) $layout";
+	my $triggers = <<"SQL";
 CREATE TRIGGER articles_number AFTER INSERT ON $triggered FOR EACH ROW EXECUTE FUNCTION append('A');
-CREATE TRIGGER "then a suffix" AFTER INSERT ON $triggered FOR EACH ROW WHEN (NEW.id = 3) EXECUTE FUNCTION append('B');
+CREATE TRIGGER "then a suffix" AFTER INSERT ON $triggered FOR EACH ROW WHEN (NEW.id = 3) EXECUTE FUNCTION append('B')
 SQL
 	my $stored = "SELECT outbox.capture('$captured', insert_event => 'created', update_event => 'updated',
 		condition => 'NEW.is_public')";
 	my $removed = "SELECT outbox.capture('$captured', name => 'gone', delete_event => 'deleted',
 		condition => 'OLD.is_public')";
+	my $drop = 'DELETE FROM articles; SELECT outbox.uncapture(captured, name) FROM outbox.captures; DROP TABLE articles';
 
+	foreach my $steps (
+		[ 'the triggers come first', "$triggers; $stored; $removed" ],
+		[ 'the captures come first', "$stored; $removed; $triggers" ],
+		[ 'a trigger is renamed', "$stored; $removed; $triggers; ALTER TRIGGER articles_number ON $triggered RENAME TO \"0\"" ])
+	{
+		is(warnings_of("$create; $steps->[1]"), '', "$name, $steps->[0]: nothing warns");
+		as_owner('INSERT INTO articles VALUES (1, true), (2, false), (3, true)');
+		is(copy_of($captured), '1=A 3=AB', '... and the copy is right');
+		as_owner($drop);
+	}
+
+	# A condition that calls the user's code may read what the triggers have done, so it stays behind them.
+	s/'(\w+\.is_public)'/'public.shown($1)'/ foreach $stored, $removed;
+	as_owner("$create; $triggers");
 	is(warnings_of($stored), '', "$name: a capture of some operations gets no warning");
 	my ($hint) = warnings_of($removed) =~ /WARNING: .*no whole copy: "gone", "main".*HINT:  (.*)/s;
 	is($hint, finding('remedy', $captured), '... a filtered copy does, with the remedy of lint()');
@@ -71,9 +87,18 @@ SQL
 	is(copy_of($captured), '1=A 3=AB',
 		'... which makes it right, without private rows or another order of triggers');
 	is(warnings_of($removed), '', '... and ends the warning');
-	as_owner("DELETE FROM articles; SELECT outbox.uncapture(captured, name) FROM outbox.captures;
-		DROP TABLE articles");
+	as_owner($drop);
 }
+
+as_owner(<<'SQL');
+CREATE TABLE articles (id int PRIMARY KEY, number text);
+CREATE TRIGGER articles_number AFTER INSERT ON articles FOR EACH ROW EXECUTE FUNCTION append('A');
+SELECT outbox.capture('articles', 'article');
+SELECT outbox.capture('articles', 'article', name => 'numbered', update_event => 'numbered', condition => 'OLD.number IS NULL');
+INSERT INTO articles VALUES (1);
+SQL
+is(sql(q{SELECT string_agg(event_type, ' ' ORDER BY position) FROM outbox.events WHERE aggregate_type = 'article'}),
+	'article.created article.updated numbered', 'an older capture still fires before one with a condition');
 
 foreach my $case (
 	[ 'id int PRIMARY KEY DEFERRABLE, place int', 1 ],

@@ -22,6 +22,10 @@ my ($insert) = grep { /outbox\.events/ } @ENQUEUES;
 # The update from this release alters outbox.events once, and needs a lock for that.
 my $alters_view = $release eq '1.5.0';
 
+# That from these releases must wait once for all who use the events, because they draw numbers in another way.
+my $waits_for_writers = !is_since($release, '2.1.0');
+my $refusal = qr/ERROR: +could not update the kit, because its events are in use\n/;
+
 sub owner { return source_sql($source, 'owner', $_[0]) }
 sub messages_of_kit { return without_capture(($source->psql('shop', $run_kit, on_error_die => 1))[2]) }
 
@@ -49,9 +53,22 @@ sub check_beside_users_of_view
 
 	is(without_warning(beside_crowd($source, 'shop', $run_kit, \@READS, \@ENQUEUES)),
 		'', '... and beside those who use outbox.events');
-	is(without_warning(beside_crowd($source, 'shop', $run_kit, @deadlocking)),
-		'', '... who may then wait for the kit');
+	like(without_warning(beside_crowd($source, 'shop', $run_kit, @deadlocking)),
+		$waits_for_writers ? qr/\Athe command: (?:(?!^after ).)*$refusal(?:(?!^after ).)*\z/ms : qr/\A\z/,
+		'... who may then wait for the kit, which gives way');
 	is(without_warning(beside_traffic($source, 'shop', $run_kit, \@transactions)), '', '... or never rest');
+	return;
+}
+
+sub check_writers_are_awaited
+{
+	my $writer = $source->background_psql('shop');
+
+	$writer->query_safe("BEGIN; $enqueue");
+	like(($source->psql('shop', $run_kit))[2], $refusal, 'the update fails while a writer of the release is at work');
+	is(owner('SELECT kit FROM outbox.source_version'), $release, '... and changes nothing');
+	$writer->query_safe('COMMIT');
+	$writer->quit;
 	return;
 }
 
@@ -59,10 +76,10 @@ sub check_view_is_altered_later
 {
 	my $has_barrier = q{SELECT reloptions IS NOT NULL FROM pg_class WHERE oid = 'outbox.events'::regclass};
 
-	owner("BEGIN; $insert; PREPARE TRANSACTION 'open'");
+	owner(q{BEGIN; CREATE VIEW on_events AS TABLE outbox.events; PREPARE TRANSACTION 'open'});
 	like(messages_of_kit(), qr/WARNING: .*outbox\.events/, 'it warns if a transaction keeps the view in use');
 	is(owner("$has_barrier; SELECT kit <> '$release' FROM outbox.source_version"), "t\nt", '... and updates all else');
-	owner(q{COMMIT PREPARED 'open'});
+	owner(q{ROLLBACK PREPARED 'open'});
 	is(messages_of_kit() . owner($has_barrier), 'f', 'the next run alters the view');
 	return;
 }
@@ -81,14 +98,16 @@ if (is_since($release, '1.4.0'))
 if (is_since($release, '1.5.0'))
 {
 	check_beside_users_of_view();
+	check_writers_are_awaited() if $waits_for_writers;
 	check_view_is_altered_later() if $alters_view;
+	messages_of_kit();
 	owner("BEGIN; $insert; PREPARE TRANSACTION 'open'");
 	is(messages_of_kit(), '', 'a run that need not alter the view takes no notice of its users');
 	owner(q{COMMIT PREPARED 'open'});
 }
 
 # The release's functions use tables that the new kit does not have.
-if (is_since($release, '1.6.0'))
+if (is_since($release, '1.6.0') && !is_since($release, '2.0.0'))
 {
 	my $leftovers = q{SELECT count(*) FROM pg_class WHERE relkind = 'r' AND relname ~ '^source_.*_sidecar$'};
 
