@@ -92,7 +92,7 @@ $(CLI_OBJS) $(TOP_OBJS): %.o: %.c
 outbox-replay: $(CLI_OBJS) $(ARCHIVES)
 	$(CC) $(CFLAGS) -o $@ $^ $(LDFLAGS) -L$(shell $(PG_CONFIG) --libdir) -lpq $(PLAIN_LIBS)
 outbox-top: $(TOP_OBJS) src/tools/cli_common.o src/wire/units.o
-	$(CC) $(CFLAGS) -o $@ $^ $(LDFLAGS) -L$(shell $(PG_CONFIG) --libdir) -lpq -lncursesw -lm
+	$(CC) $(CFLAGS) -o $@ $^ $(LDFLAGS) -L$(shell $(PG_CONFIG) --libdir) -lpq -lncursesw -lm -pthread
 
 # The command outbox-sidecar: a shell script that runs a private server.
 outbox-sidecar: src/tools/sidecar.sh outbox.control

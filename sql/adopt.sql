@@ -41,7 +41,7 @@ INSERT INTO outboxevent VALUES (pg_temp.id(5), 'Order', '1', 'Not', '5');
 SELECT count(*) FROM pg_temp.news();
 SELECT count(*) FROM outbox.adoptions;
 -- what was forwarded before isn't again, as its id is known
-SELECT outbox.adopt('outboxevent', 'debezium', backlog => 'type <> ''Not''', payload => 'payload::text', content_type => '''application/x-order''');
+SELECT outbox.adopt('outboxevent', 'debezium', backlog => 'type NOT IN (''Not'', ''Changed'')', payload => 'payload::text', content_type => '''application/x-order''');
 INSERT INTO outboxevent VALUES (pg_temp.id(6), 'Order', '1', 'Text', '{"b":  1}');
 SELECT * FROM pg_temp.news();
 

@@ -9,14 +9,18 @@
 \set c 'aaaaaaaa-0000-4000-8000-000000000003'
 SELECT outbox.enqueue('event_id', '1', 'first', '1', event_id => :'a');
 
+-- a later transaction cannot give it to an event of other types
+SELECT pg_temp.attempt($$SELECT outbox.enqueue('event_id', '1', 'other', '1', event_id => 'aaaaaaaa-0000-4000-8000-000000000001', on_conflict => 'return')$$);
+SELECT pg_temp.attempt($$SELECT outbox.enqueue_many('{other}', '{1}', '{first}', ARRAY['1'::jsonb], event_id => '{aaaaaaaa-0000-4000-8000-000000000001}', on_conflict => 'return')$$);
+
 -- across transactions; also when everything else differs, and with each function
-SELECT pg_temp.attempt($$SELECT outbox.enqueue('event_id', '1', 'again', '2', event_id => 'aaaaaaaa-0000-4000-8000-000000000001')$$);
-SELECT pg_temp.attempt($$SELECT outbox.enqueue_text('event_id', '2', 'again', '2', event_id => 'aaaaaaaa-0000-4000-8000-000000000001', on_conflict => 'error')$$);
-SELECT pg_temp.attempt($$SELECT outbox.enqueue('event_id', '1', 'again', '2', event_id => 'aaaaaaaa-0000-4000-8000-000000000001', on_conflict => NULL)$$);
-SELECT pg_temp.attempt($$SELECT outbox.enqueue_many('{event_id}', '{1}', '{again}', ARRAY['2'::jsonb], event_id => '{aaaaaaaa-0000-4000-8000-000000000001}')$$);
-SELECT pg_temp.attempt($$INSERT INTO outbox.events (aggregate_type, aggregate_id, event_type, payload, event_id) VALUES ('event_id', '1', 'again', '2', 'aaaaaaaa-0000-4000-8000-000000000001')$$);
-SELECT outbox.enqueue('event_id', '1', 'again', '2', event_id => :'a', on_conflict => 'return');
-SELECT outbox.enqueue_bytes('event_id', '2', 'again', '2', event_id => :'a', on_conflict => 'return');
+SELECT pg_temp.attempt($$SELECT outbox.enqueue('event_id', '1', 'first', '2', event_id => 'aaaaaaaa-0000-4000-8000-000000000001')$$);
+SELECT pg_temp.attempt($$SELECT outbox.enqueue_text('event_id', '2', 'first', '2', event_id => 'aaaaaaaa-0000-4000-8000-000000000001', on_conflict => 'error')$$);
+SELECT pg_temp.attempt($$SELECT outbox.enqueue('event_id', '1', 'first', '2', event_id => 'aaaaaaaa-0000-4000-8000-000000000001', on_conflict => NULL)$$);
+SELECT pg_temp.attempt($$SELECT outbox.enqueue_many('{event_id}', '{1}', '{first}', ARRAY['2'::jsonb], event_id => '{aaaaaaaa-0000-4000-8000-000000000001}')$$);
+SELECT pg_temp.attempt($$INSERT INTO outbox.events (aggregate_type, aggregate_id, event_type, payload, event_id) VALUES ('event_id', '1', 'first', '2', 'aaaaaaaa-0000-4000-8000-000000000001')$$);
+SELECT outbox.enqueue('event_id', '1', 'first', '2', event_id => :'a', on_conflict => 'return');
+SELECT outbox.enqueue_bytes('event_id', '2', 'first', '2', event_id => :'a', on_conflict => 'return');
 
 -- within a transaction, and after a rollback to a savepoint
 BEGIN;
@@ -48,7 +52,7 @@ FROM generate_series(1, 2) kinds;
 -- in enqueue_many: with rows that exist, and with each other
 SELECT pg_temp.attempt($$SELECT outbox.enqueue_many('{event_id}', '{1}', '{same}', ARRAY['1', '2']::jsonb[],
     event_id => '{aaaaaaaa-0000-4000-8000-000000000006,aaaaaaaa-0000-4000-8000-000000000006}')$$);
-SELECT outbox.enqueue_many('{event_id}', '{1}', '{new,again,new,new}', ARRAY['1', '2', '3', '1']::jsonb[],
+SELECT outbox.enqueue_many('{event_id}', '{1}', '{new,first,new,new}', ARRAY['1', '2', '3', '1']::jsonb[],
     event_id => '{aaaaaaaa-0000-4000-8000-000000000006,aaaaaaaa-0000-4000-8000-000000000001,aaaaaaaa-0000-4000-8000-000000000007,aaaaaaaa-0000-4000-8000-000000000006}',
     on_conflict => 'return');
 
@@ -57,5 +61,5 @@ FROM outbox.events WHERE aggregate_type = 'event_id' ORDER BY position;
 
 -- 'return' that adds nothing draws no position
 SELECT outbox.last_position() AS before \gset
-SELECT outbox.enqueue('event_id', '1', 'again', '2', event_id => :'a', on_conflict => 'return');
+SELECT outbox.enqueue('event_id', '1', 'first', '2', event_id => :'a', on_conflict => 'return');
 SELECT outbox.last_position() - :before AS drawn;

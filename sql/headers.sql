@@ -9,7 +9,7 @@ $$ SELECT pg_temp.attempt(format('SELECT outbox.enqueue(%L, %L, %L, %L, headers 
 
 -- values that pass, and come back the same
 CREATE TEMP TABLE good (n int GENERATED ALWAYS AS IDENTITY, value text);
-INSERT INTO good (value) VALUES ('v'), ('a b'), ('a: b; c="d"'), ('é€😀'), (E'back\\slash "quote" / {}'), ('null'), ('1'), (repeat('x', 60000)), (repeat('x', 65535));
+INSERT INTO good (value) VALUES ('v'), ('a b'), ('a: b; c="d"'), ('é€😀'), (E'back\\slash "quote" / {}'), ('null'), ('1'), (repeat('x', 60000)), (repeat('x', 63989));
 SELECT n, pg_temp.with_headers('good' || n, jsonb_build_object('key', value)) FROM good ORDER BY n;
 SELECT count(*), bool_and(e.headers = jsonb_build_object('key', value)) AS same
 FROM good JOIN outbox.events e ON e.aggregate_type = 'headers' AND e.aggregate_id = 'good' || n;
@@ -17,7 +17,7 @@ FROM good JOIN outbox.events e ON e.aggregate_type = 'headers' AND e.aggregate_i
 -- values that don't
 SELECT pg_temp.with_headers('bad', jsonb_build_object('key', value))
 FROM unnest(ARRAY[E'a\r\nX: y', E'a\nb', E'a\rb', E'a\tb', E'\x01', E'\x7f', '  padded  ', ' a', 'a ', '   ',
-    chr(160) || 'a', 'a' || chr(8232), chr(65279) || 'a', repeat('x', 65536)]) value;
+    chr(160) || 'a', 'a' || chr(8232), chr(65279) || 'a', repeat('x', 63990), repeat('x', 65536)]) value;
 SELECT pg_temp.with_headers('bad', jsonb_build_object('key', value))
 FROM unnest(ARRAY['1', 'true', '[]', '["a"]', '{}', '{"a": "b"}']::jsonb[]) value;
 SELECT left(pg_temp.attempt($$SELECT outbox.enqueue('headers', 'bad', 'e', '{}', headers => '{"k": "a\u0000b"}')$$), 5) AS nul;

@@ -22,7 +22,7 @@ UPDATE outbox.id_key SET key = key + 1 RETURNING key - 1 AS key \gset
 SELECT outbox.position_of(:'made') <> ALL (outbox.positions_in(:'made')) AS without_key;
 INSERT INTO outbox.id_key VALUES (:key);
 SELECT outbox.position_of(:'made') = ANY (outbox.positions_in(:'made')) AS with_both;
-SELECT outbox.enqueue('eid', '3', 'again', '{}', event_id => :'made', on_conflict => 'return') = :'made' AS exists;
+SELECT outbox.enqueue('eid', '3', 'made', '{}', event_id => :'made', on_conflict => 'return') = :'made' AS exists;
 SELECT outbox.enqueue('eid', '3', 'made', '{}') AS other \gset
 SELECT outbox.position_of(:'other') = (SELECT max(position) FROM outbox.events) AS with_any;
 DELETE FROM outbox.id_key;
@@ -33,12 +33,12 @@ SELECT outbox.position_of(:'made') = (SELECT position FROM outbox.events WHERE e
 
 -- an id exists, whoever made it
 \set VERBOSITY terse
-SELECT outbox.enqueue('eid', '2', 'again', '{}', event_id => pg_temp.given(1));
-SELECT outbox.enqueue('eid', '2', 'again', '{}', event_id => pg_temp.given(2), on_conflict => 'return') = pg_temp.given(2) AS returned;
-SELECT outbox.enqueue('eid', '2', 'again', '{}', event_id => :'made', on_conflict => 'return') = :'made' AS returned;
+SELECT outbox.enqueue('eid', '2', 'given', '{}', event_id => pg_temp.given(1));
+SELECT outbox.enqueue('eid', '2', 'given', '{}', event_id => pg_temp.given(2), on_conflict => 'return') = pg_temp.given(2) AS returned;
+SELECT outbox.enqueue('eid', '2', 'made', '{}', event_id => :'made', on_conflict => 'return') = :'made' AS returned;
 DO $$
 BEGIN
-    PERFORM outbox.enqueue('eid', '2', 'again', '{}', event_id => (SELECT event_id FROM outbox.events WHERE aggregate_type = 'eid' ORDER BY position LIMIT 1));
+    PERFORM outbox.enqueue('eid', '2', 'made', '{}', event_id => (SELECT event_id FROM outbox.events WHERE aggregate_type = 'eid' ORDER BY position LIMIT 1));
 EXCEPTION WHEN unique_violation THEN
     RAISE NOTICE 'exists already';
 END $$;

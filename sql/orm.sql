@@ -62,10 +62,10 @@ SELECT pg_temp.attempt('TABLE outbox.events');
 -- ON CONFLICT DO NOTHING skips known ids, also those of others and of the same statement
 SET ROLE regress_orm_app;
 INSERT INTO outbox.events (event_id, aggregate_type, aggregate_id, event_type, payload, attempts)
-VALUES ('0b000000-0000-4000-8000-000000000001', 'orm', 4, 'known', '1', DEFAULT), ('0b000000-0000-4000-8000-000000000002', 'orm', 4, 'new', '1', DEFAULT),
+VALUES ('0b000000-0000-4000-8000-000000000001', 'orm', 4, 'e', '1', DEFAULT), ('0b000000-0000-4000-8000-000000000002', 'orm', 4, 'new', '1', DEFAULT),
        ('0b000000-0000-4000-8000-000000000002', 'orm', 4, 'new', '1', 5)
 ON CONFLICT (event_id) DO NOTHING RETURNING event_type, attempts;
-INSERT INTO outbox.events (event_id, aggregate_type, aggregate_id, event_type, payload) VALUES (:'id', 'orm', 4, 'again', '1') ON CONFLICT DO NOTHING;
+INSERT INTO outbox.events (event_id, aggregate_type, aggregate_id, event_type, payload) VALUES (:'id', 'orm', 4, 'one', '1') ON CONFLICT DO NOTHING;
 \echo :ROW_COUNT
 INSERT INTO outbox.events SELECT * FROM outbox.events ON CONFLICT DO NOTHING RETURNING event_id;
 SELECT event_type FROM outbox.events WHERE aggregate_id = '4';

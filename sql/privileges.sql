@@ -75,7 +75,7 @@ SELECT aggregate_id, event_type, count(*) FROM outbox.events WHERE aggregate_typ
 
 -- a conflict is answered without the right to read, and says no more than that
 SET ROLE regress_outbox_producer;
-SELECT pg_temp.attempt($$SELECT outbox.enqueue('privileges', 'again', 'e', '{}', event_id => md5('regress_outbox_producer')::uuid)$$);
+SELECT pg_temp.attempt($$SELECT outbox.enqueue('privileges', 'again', 'enqueue with id', '{}', event_id => md5('regress_outbox_producer')::uuid)$$);
 RESET ROLE;
 
 -- a function of the application passes its rights on

@@ -35,7 +35,7 @@ SELECT outbox.enqueue('two phase', '4', 'too early', '{}', event_id => 'eeeeeeee
 RESET lock_timeout;
 COMMIT PREPARED 'outbox regress 1';
 SELECT outbox.enqueue('two phase', '1', 'after', '{}') IS NOT NULL AS ok;
-SELECT outbox.enqueue('two phase', '4', 'again', '{}', event_id => 'eeeeeeee-0000-4000-8000-000000000001', on_conflict => 'return');
+SELECT outbox.enqueue('two phase', '4', 'in a subtransaction', '{}', event_id => 'eeeeeeee-0000-4000-8000-000000000001', on_conflict => 'return');
 SELECT * FROM pg_temp.events_of('two phase');
 
 -- rolled back

@@ -49,6 +49,13 @@ COMMENT ON TABLE outbox.source_filler IS 'what the sidecar''s worker of each sub
 
 -- @from consume/take_over.sql left_consumer
 -- @from queue/tables.sql queue_rebuild
+DO $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'outbox.queue_rebuild'::regclass AND attname = 'partial') THEN
+        ALTER TABLE outbox.queue_rebuild ADD partial boolean;
+    END IF;
+END $$;
+
 -- @from access/rights.sql only_owner_writes
 
 -- Their rows decide who may read which stream.

@@ -824,6 +824,111 @@ COMMENT ON COLUMN outbox.routes.stream_config IS
 'fields that replace those of outbox.stream_config when a stream is created';
 COMMENT ON COLUMN outbox.routes.routed_by IS 'who called outbox.route()';
 COMMENT ON COLUMN outbox.routes.routed_at IS 'when the route was made or last changed';
+CREATE FUNCTION outbox.check_route_change(aggregate_type text, old_streams text[], old_template text) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    unrouted text[] := ARRAY[current_setting('outbox.stream', true)];
+    new_streams text[] := coalesce((SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type), unrouted);
+    -- The tokens with which all old subjects of the type begin.
+    known_tokens text[] := string_to_array(substring(replace(
+        coalesce(old_template, current_setting('outbox.subject_template', true)), '{aggregate_type}',
+        outbox.percent_encoded(aggregate_type, true)) FROM '^([^{]*)[.]'), '.');
+    behind text;
+    problem text;
+    cause text;
+BEGIN
+    old_streams := coalesce(old_streams, unrouted);
+    IF old_streams = new_streams THEN
+        RETURN;
+    END IF;
+    -- Only a subscription that is connected knows that nothing waits for it.
+    SELECT string_agg(s.stream || '/' || s.durable, ', ' ORDER BY s.stream, s.durable) INTO behind
+    FROM outbox.subscription s LEFT JOIN outbox.subscription_states() w ON w.id = s.id
+    WHERE s.stream = ANY (old_streams) AND (
+        s.ordered AND ((NOT s.paused AND w.state = 'active' AND w.pending = 0 AND w.held = 0) IS NOT TRUE
+                       OR EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = s.id))
+        -- One that has caught up is cut off from the new streams, unless a token of its filter rules the type out.
+        OR NOT new_streams <@ ARRAY(SELECT o.stream::text COLLATE "default" FROM outbox.subscription o WHERE o.durable = s.durable)
+           AND NOT EXISTS (SELECT FROM unnest(string_to_array(s.subject, '.'), known_tokens) t (wanted, token)
+                           WHERE t.wanted NOT IN ('*', '>', t.token) AND t.token IS NOT NULL));
+    IF behind IS NULL THEN
+        RETURN;
+    END IF;
+    problem := format('events of type "%s" may be missed, or handled out of order', aggregate_type);
+    cause := format('Aggregates move to other streams, but these subscriptions read them from the old one: %s.', behind);
+    -- A migration may route a new type before its subscriptions have ever connected.
+    IF NOT EXISTS (SELECT FROM outbox.pauses p
+                   WHERE p.subject IS NULL AND coalesce(p.aggregate_type, aggregate_type) = aggregate_type)
+        AND EXISTS (SELECT FROM outbox.log l WHERE l.aggregate_type = aggregate_type)
+    THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = problem, DETAIL = cause,
+            HINT = format('Run SELECT outbox.pause(%1$L); wait until they have caught up, repeat this call, subscribe to the new '
+                          'streams, and run SELECT outbox.resume(%1$L); See docs/streams.md, "Changing a route".', aggregate_type);
+    END IF;
+    RAISE WARNING USING MESSAGE = problem, DETAIL = cause,
+        HINT = 'If the type has had events, keep it paused until they have caught up, and subscribe to the new streams. '
+               'See docs/streams.md, "Changing a route".';
+END $$;
+COMMENT ON FUNCTION outbox.check_route_change IS
+'part of outbox.route() and unroute(): refuses that aggregates move while a subscription would miss their events, or is
+ordered and behind. It only warns if their type is paused, or has no events';
+CREATE OR REPLACE FUNCTION outbox.route(
+    aggregate_type text, stream text, subject_template text DEFAULT NULL, partitions integer DEFAULT 1, stream_config jsonb DEFAULT NULL)
+RETURNS text[] LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    wanted outbox.routing := ROW(aggregate_type, stream, subject_template, partitions, nullif(stream_config, 'null'), session_user, clock_timestamp());
+    replaced outbox.route_partitions[];
+    old_streams text[];
+    old_template text;
+BEGIN
+    IF num_nulls(aggregate_type, stream, partitions) > 0 THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'aggregate_type, stream and partitions must not be null',
+            DETAIL = 'A route leads one aggregate type to one stream, or to its partitions.', HINT = 'outbox.unroute() removes a route.';
+    END IF;
+    -- An older snapshot would hide a route that collides with this one.
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE feature_not_supported USING MESSAGE = 'routes can only be made at isolation level READ COMMITTED',
+            DETAIL = 'A route is checked against all others.', HINT = 'Call outbox.route() in a transaction of its own.';
+    END IF;
+    wanted.subject_template := coalesce(subject_template,
+        lower(stream COLLATE "C") || CASE WHEN partitions > 1 THEN '.{partition}' ELSE '' END || '.{aggregate_type}.{event_path}');
+    PERFORM outbox.check_route(wanted);
+    -- This is not part of outbox.check_route(), which must accept the routes that a source has saved.
+    IF strpos(stream, '%') > 0 AND outbox.routed_streams(stream) IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'stream must not contain a percent sign',
+            DETAIL = 'Before 2.9.16, nats-server cannot deliver messages under such a name.',
+            HINT = 'Choose a name without it.';
+    END IF;
+    LOCK TABLE outbox.routing IN SHARE ROW EXCLUSIVE MODE;
+    replaced := ARRAY(SELECT p FROM outbox.route_partitions p WHERE p.aggregate_type = aggregate_type);
+    old_streams := (SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type);
+    DELETE FROM outbox.routing r WHERE r.aggregate_type = aggregate_type RETURNING r.subject_template INTO old_template;
+    INSERT INTO outbox.routing SELECT wanted.*;
+    PERFORM outbox.check_route_fits(wanted);
+    PERFORM outbox.warn_of_old_streams(replaced);
+    PERFORM outbox.note_route_of_spare();
+    PERFORM outbox.check_route_change(aggregate_type, old_streams, old_template);
+    PERFORM outbox.tell_relays();
+    RETURN (SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type);
+END $$;
+CREATE OR REPLACE FUNCTION outbox.unroute(aggregate_type text) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    old_streams text[] := (SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type);
+    old_template text;
+BEGIN
+    DELETE FROM outbox.routing r WHERE r.aggregate_type = aggregate_type RETURNING r.subject_template INTO old_template;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM outbox.note_route_of_spare();
+    PERFORM outbox.check_route_change(aggregate_type, old_streams, old_template);
+    PERFORM outbox.tell_relays();
+    RETURN true;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES
     ('operator', 'EXECUTE', 'route', '1.1.0'), ('operator', 'EXECUTE', 'unroute', '1.1.0'), ('monitor', 'SELECT', 'routes', '1.1.0'),
     ('monitor', 'EXECUTE', 'partition_of', '1.1.0'), ('monitor', 'EXECUTE', 'stream_of', '1.1.0'), ('reader', 'EXECUTE', 'stream_of', '1.1.0'),
@@ -928,7 +1033,117 @@ CALL outbox.declare_reason('clock_jumped', 'warning', found_by => 'outbox.clock_
 
 -- ---- sql/install/retention/ranges.sql
 
+CREATE FUNCTION outbox.range_is_worth_copying(child integer, kept bigint) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    freed bigint := (outbox.range_figures(child)).events - kept;
+    current integer := (SELECT r.child FROM outbox.ring r WHERE r.closed_at IS NULL AND r.child <> $1);
+    published bigint;
+BEGIN
+    IF (SELECT count(*) FROM outbox.ring) = 8 AND current IS NOT NULL THEN
+        EXECUTE format('SELECT sum(coalesce(bit_count(bits), hi - lo + 1)) FROM outbox.ledger_%s', current) INTO published;
+    END IF;
+    RETURN 9 * (freed + coalesce(published, 0)) >= kept;
+END $$;
+COMMENT ON FUNCTION outbox.range_is_worth_copying IS 'whether a copy of so many events of a range frees one for every nine';
+CREATE OR REPLACE FUNCTION outbox.range_survey(
+    child integer, before timestamptz, dead_before timestamptz, max_kept integer, as_if_closed boolean DEFAULT false,
+    OUT newest timestamptz, OUT kept bigint, OUT reason text)
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    closed timestamptz;
+    sealed boolean;
+    positions bigint[];
+    size bigint;
+    recent tstzmultirange := outbox.stamps_since(before);
+    young timestamptz;
+BEGIN
+    SELECT r.closed_at, r.last_position IS NOT NULL INTO closed, sealed FROM outbox.ring r WHERE r.child = child;
+    EXECUTE format('SELECT max(settled_at), max(settled_at) FILTER (WHERE settled_at <@ $1) FROM outbox.ledger_%s', child) INTO newest, young USING recent;
+    newest := coalesce(young, newest);
+    -- A range that has published nothing waits as well, or its events would be carried over again and again.
+    IF newest IS NULL AND (closed <@ recent) IS NOT FALSE AND NOT outbox.range_has_expired(child, before, dead_before) THEN
+        young := coalesce(closed, clock_timestamp());
+    END IF;
+    IF closed IS NULL AND NOT as_if_closed THEN
+        reason := 'it takes new events';
+    ELSIF before IS NULL THEN
+        reason := 'outbox.retention is off';
+    ELSIF young IS NOT NULL THEN
+        reason := CASE WHEN newest IS NULL THEN 'none of its events is published, and it took new events until '
+                       ELSE 'its newest event was published at ' END || young;
+    ELSIF NOT sealed AND NOT as_if_closed THEN
+        reason := coalesce(outbox.range_trouble(child), 'the cleaner has not got its lock yet');
+    ELSE
+        reason := coalesce(outbox.loss_trouble(child), outbox.replay_trouble(child, before));
+    END IF;
+    IF reason IS NULL THEN
+        SELECT array_agg(k) INTO positions FROM outbox.range_keeps(child, before, dead_before, max_kept) k;
+        kept := coalesce(cardinality(positions), 0);
+        EXECUTE format('SELECT sum(octet_length(payload)) FROM outbox.log_%s WHERE position = ANY ($1)', child) INTO size USING positions;
+        IF kept >= max_kept
+           OR (CASE WHEN kept >= 10000 OR size > 67108864 THEN NOT outbox.range_is_worth_copying(child, kept) END) THEN
+            reason := format('too much of it must be kept: %s events that are pending, blocked or dead letters', CASE WHEN kept >= max_kept THEN kept || ' or more' ELSE kept::text END);
+        END IF;
+    END IF;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.ranges(
+    OUT child integer, OUT generation bigint, OUT opened_at timestamptz, OUT closed_at timestamptz, OUT oldest timestamptz,
+    OUT newest timestamptz, OUT bytes bigint, OUT kept_because text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    r record;
+BEGIN
+    FOR r IN SELECT g.*, c.before, least(c.dead_before, c.before) AS dead_before
+             FROM (SELECT t.child, t.generation, t.opened_at, t.closed_at FROM outbox.ring t
+                   UNION ALL SELECT 0, 1, NULL, NULL WHERE NOT EXISTS (SELECT FROM outbox.ring)) g, outbox.retention_cutoffs() c
+             ORDER BY g.generation LOOP
+        child := r.child; generation := r.generation; opened_at := r.opened_at; closed_at := r.closed_at;
+        EXECUTE format('SELECT (SELECT created_at FROM outbox.log_%1$s ORDER BY position LIMIT 1),
+            pg_total_relation_size(''outbox.log_%1$s'') + pg_total_relation_size(''outbox.ledger_%1$s'')', child) INTO oldest, bytes;
+        SELECT s.newest,
+               coalesce(s.reason, outbox.range_trouble(child), outbox.check_trouble(child), 'it is due for removal')
+        INTO newest, kept_because
+        FROM outbox.range_survey(child, r.before, r.dead_before, 1000000) s;
+        PERFORM outbox.require_complete(child);
+        RETURN NEXT;
+    END LOOP;
+END $$;
 CALL outbox.fix_settings('outbox.ranges');
+CREATE OR REPLACE FUNCTION outbox.retention_findings(OUT reason text, OUT detail text, OUT remedy text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_column
+DECLARE
+    overdue timestamptz := outbox.steady_time() - 1.5 * nullif(current_setting('outbox.retention'), '-1')::interval - interval '10 min';
+BEGIN
+    IF EXISTS (SELECT FROM outbox.unchecked_streams() u WHERE u.is_tried) THEN
+        RETURN QUERY
+            SELECT 'retention_held_up',
+                   format('the range that was closed at %s has not been removed: %s', r.closed_at, t.trouble),
+                   'Let the relay reach the stream, and watch the free disk space until then. If the disk fills, or '
+                   'the stream is gone for good, run SELECT * FROM outbox.purge(); that gives up repairing the '
+                   'removed events.'
+            FROM outbox.ring r, outbox.retention_cutoffs() c, outbox.check_trouble(r.child) t (trouble)
+            WHERE t.trouble IS NOT NULL AND c.before IS NOT NULL AND NOT r.closed_at <@ outbox.stamps_since(c.before)
+            ORDER BY r.generation LIMIT 1;
+        IF FOUND THEN
+            RETURN;
+        END IF;
+    END IF;
+    IF EXISTS (SELECT FROM outbox.ring WHERE NOT closed_at <@ (SELECT outbox.stamps_since(overdue))) THEN
+        RETURN QUERY
+            SELECT 'retention_held_up', format('the range that was closed at %s has not been removed: %s', r.closed_at,
+                          coalesce(v.reason, t.trouble, 'the cause is not known')),
+                   CASE WHEN num_nonnulls(v.reason, t.trouble) = 0 THEN 'SELECT * FROM outbox.purge();'
+                        ELSE outbox.release_remedy(v.reason) END
+            FROM (SELECT * FROM outbox.ring WHERE closed_at IS NOT NULL ORDER BY generation LIMIT 1) r, outbox.retention_cutoffs() c,
+                 outbox.range_survey(r.child, c.before, least(c.dead_before, c.before), 1000000) v,
+                 coalesce(outbox.range_trouble(r.child), outbox.check_trouble(r.child)) t(trouble)
+            WHERE NOT r.closed_at <@ outbox.stamps_since(overdue);
+    END IF;
+END $$;
 CALL outbox.declare_reason('retention_held_up', 'warning', found_by => 'outbox.retention_findings',
     also_found_by => 'outbox.dump_findings',
     section => 'Old events stay', meaning => 'old events cannot be removed',
@@ -950,6 +1165,78 @@ COMMENT ON COLUMN outbox.purges.carried_over IS
 'the number of events that had to be kept, and moved to the current range';
 COMMENT ON COLUMN outbox.purges.oldest IS 'when the first event was enqueued';
 COMMENT ON COLUMN outbox.purges.newest IS 'when the last event was published';
+CREATE OR REPLACE FUNCTION outbox.purge(
+    older_than interval DEFAULT NULL, before timestamptz DEFAULT NULL, dry_run boolean DEFAULT false,
+    OUT action text, OUT child integer, OUT events bigint, OUT bytes bigint, OUT carried_over bigint, OUT first_position bigint,
+    OUT last_position bigint, OUT oldest timestamptz, OUT newest timestamptz, OUT reason text)
+RETURNS SETOF record LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    cutoffs record;
+    marked bigint;
+    held oid[];
+    unchecked text;
+    r record;
+BEGIN
+    cutoffs := outbox.retention_cutoffs();
+    IF num_nonnulls(older_than, before) = 2 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'older_than and before exclude each other';
+    END IF;
+    IF older_than < '0' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'older_than must not be negative';
+    END IF;
+    IF before > clock_timestamp() THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'before must not be in the future';
+    END IF;
+    IF dry_run IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'dry_run must not be null';
+    END IF;
+    before := CASE WHEN before IS NOT NULL THEN outbox.steady_time(before) ELSE coalesce(outbox.steady_time() - older_than, cutoffs.before) END;
+    IF before IS NULL THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'outbox.retention is off, so outbox.purge() needs a time',
+            HINT = 'Give older_than or before.';
+    END IF;
+    IF NOT dry_run THEN
+        IF current_setting('transaction_isolation') <> 'read committed' THEN
+            RAISE feature_not_supported USING MESSAGE = 'events can only be purged at isolation level READ COMMITTED',
+                HINT = 'A preview (dry_run => true) is possible.';
+        END IF;
+        held := ARRAY(SELECT l.relation FROM pg_locks l WHERE l.pid = pg_backend_pid() AND l.mode = 'AccessShareLock');
+        marked := outbox.run_cleaner(before);
+    END IF;
+    SELECT string_agg(u.stream, ', ' ORDER BY u.stream) INTO unchecked
+    FROM outbox.unchecked_streams() u
+    WHERE u.is_tried AND EXISTS (SELECT FROM outbox.purges p WHERE p.run = marked);
+    IF unchecked IS NOT NULL THEN
+        RAISE WARNING USING MESSAGE = format('events were removed while the relay cannot check stream %s', unchecked),
+            DETAIL = 'If a stream has lost them, outbox.verify() cannot repair them any more.',
+            HINT = 'See docs/retention.md, "While NATS is down".';
+    END IF;
+    FOR r IN SELECT p.* FROM outbox.purges p WHERE p.run = marked ORDER BY p.generation LOOP
+        action := 'removed'; child := r.child; events := r.events; bytes := r.bytes; carried_over := r.carried_over;
+        first_position := r.first_position; last_position := r.last_position; oldest := r.oldest; newest := r.newest;
+        RETURN NEXT;
+    END LOOP;
+    FOR r IN SELECT g.child AS number, s.kept, s.reason AS why, f.*
+             FROM (SELECT t.child::integer, t.generation FROM outbox.ring t
+                   UNION ALL SELECT 0, 1 WHERE NOT EXISTS (SELECT FROM outbox.ring)) g,
+                  outbox.range_survey(g.child, before, least(cutoffs.dead_before, before), 1000000, dry_run) s,
+                  outbox.range_figures(g.child) f
+             WHERE f.events > 0 ORDER BY g.generation LOOP
+        action := CASE WHEN dry_run AND r.why IS NULL THEN 'would be removed' ELSE 'kept' END;
+        child := r.number; bytes := r.bytes; first_position := r.first_position; last_position := r.last_position;
+        oldest := r.oldest; newest := r.newest;
+        carried_over := CASE WHEN r.why IS NULL AND dry_run THEN r.kept END;
+        events := r.events - coalesce(carried_over, 0);
+        reason := CASE WHEN r.why IS NOT NULL OR dry_run THEN r.why
+            WHEN ('outbox.log_' || child)::regclass = ANY (held)
+                THEN 'this transaction has read it: call outbox.purge() in a transaction of its own'
+            ELSE coalesce(outbox.range_trouble(child), 'it was in use or has changed just now: try again') END;
+        RETURN NEXT;
+    END LOOP;
+    -- Only a preview can have a snapshot from before its locks.
+    PERFORM outbox.require_complete() WHERE dry_run;
+END $$;
 CALL outbox.fix_settings('outbox.purge');
 INSERT INTO outbox.privileges VALUES ('monitor', 'SELECT', 'purges');
 INSERT INTO outbox.privileges VALUES ('reader', 'SELECT', 'purges', NULL, '1.3.0');
@@ -970,6 +1257,24 @@ COMMENT ON COLUMN outbox.archive_files.file_bytes IS 'the size after compression
 COMMENT ON COLUMN outbox.archive_files.sha256 IS 'the checksum of the compressed file';
 COMMENT ON COLUMN outbox.archive_files.archived_at IS 'when the file was safely on disk';
 COMMENT ON COLUMN outbox.archive_files.removed_at IS 'when the events were removed from the log';
+CREATE OR REPLACE FUNCTION outbox.archive_plan(
+    child integer, before timestamptz, dead_before timestamptz, max_kept integer,
+    OUT range bigint, OUT ledger_rows bigint, OUT kept bigint[], OUT has_file boolean, OUT has_url boolean)
+LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    SELECT r.generation INTO range FROM outbox.ring r WHERE r.child = child;
+    ledger_rows := outbox.range_changes(child);
+    SELECT a.kept INTO kept FROM outbox.archives a
+    WHERE a.range = range AND a.state = 'd' AND a.ledger_rows = ledger_rows AND a.removed_at IS NULL
+      AND NOT EXISTS (SELECT outbox.range_keeps(child, before, dead_before, max_kept) EXCEPT SELECT unnest(a.kept))
+    ORDER BY a.id DESC LIMIT 1;
+    IF NOT FOUND THEN
+        SELECT coalesce(array_agg(k ORDER BY k), '{}') INTO kept FROM outbox.range_keeps(child, before, dead_before, max_kept) k;
+    END IF;
+    SELECT coalesce(bool_or(a.kind = 'f'), false), coalesce(bool_or(a.kind = 'u'), false) INTO has_file, has_url FROM outbox.archives a
+    WHERE a.range = range AND a.state = 'd' AND a.ledger_rows = ledger_rows AND a.kept = kept;
+END $$;
 CALL outbox.fix_settings('outbox.verify_archive');
 CALL outbox.declare_reason('archive_failing', 'warning', found_by => 'outbox.archive_findings',
     section => 'Range not archived', meaning => 'old events cannot be archived',
@@ -2109,7 +2414,7 @@ BEGIN
         END IF;
 
         SELECT r.* INTO ended FROM outbox.rule_triggers t JOIN outbox.rules r USING (kind, id, target)
-        WHERE t.oid = dropped.objid AND t.for_each_row;
+        WHERE t.oid = dropped.objid;
         IF FOUND AND NOT EXISTS (SELECT FROM outbox.rules r
                                  WHERE r.kind = ended.kind AND r.id = ended.id AND r.target <> ended.target
                                    AND r.carrier <> ALL (triggers)) THEN
@@ -2229,6 +2534,10 @@ COMMENT ON COLUMN outbox.queued_ahead.event_id IS 'the id of the message''s even
 CALL outbox.copy_comments('outbox.queued_message', 'outbox.queued_counts');
 COMMENT ON COLUMN outbox.queued_counts.count IS 'the number of these messages';
 
+-- ---- sql/update/2.1.0/rebuilds.sql
+
+ALTER TABLE outbox.queue_rebuild ADD partial boolean;
+
 -- ---- sql/install/consume/views.sql
 
 COMMENT ON COLUMN outbox.subscriptions.stream IS 'the JetStream stream';
@@ -2312,6 +2621,75 @@ SELECT 'operator', 'EXECUTE',
 
 -- ---- sql/install/consume/alter.sql
 
+CREATE OR REPLACE FUNCTION outbox.alter_subscription_for(
+    caller oid, stream text, durable text, handler regproc, subject text, from_now boolean, ordered boolean,
+    max_attempts integer, ack_wait interval, batch_size integer, run_as name, poison_policy text, inbox text,
+    skip_markers boolean)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.own_subscriptions(caller, stream, durable);
+    was outbox.subscription;
+    altered outbox.subscription;
+    carried text;
+    has_started boolean;
+BEGIN
+    PERFORM outbox.refuse_queue(durable, inbox);
+    PERFORM outbox.check_subscription(stream, durable, nullif(subject, ''), max_attempts, ack_wait, batch_size);
+    PERFORM outbox.check_policies(poison_policy, inbox);
+    PERFORM outbox.check_handler_role(caller, run_as) WHERE run_as IS NOT NULL;
+    -- The lock waits for the workers' transactions. They take no more messages until this one ends.
+    PERFORM FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id FOR UPDATE;
+    own := outbox.own_subscriptions(caller, stream, durable);
+    -- The position changes with the inbox. So this fails if the snapshot is too old to copy all of the inbox.
+    PERFORM FROM outbox.subscription_position p WHERE p.subscription = ANY (own) AND inbox IS NOT NULL FOR UPDATE;
+    PERFORM outbox.discard_messages(own, p.id, true) FROM outbox.parked_message p
+    WHERE skip_markers AND p.subscription = ANY (own) AND (p.message).headers ->> 'Nats-Marker-Reason' <> '';
+    FOR was IN SELECT * FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id LOOP
+        PERFORM outbox.checked_handler(p, run_as) FROM to_regprocedure(was.handler || '(outbox.message)') p
+        WHERE p IS NOT NULL AND handler IS NULL AND run_as IS NOT NULL;
+        has_started := EXISTS (SELECT FROM outbox.subscription_position p WHERE p.subscription = was.id);
+        UPDATE outbox.subscription s SET
+            revision = s.revision + 1,
+            handler = CASE WHEN handler IS NULL THEN s.handler
+                           ELSE outbox.checked_handler(handler, coalesce(run_as, s.run_as)) END,
+            subject = coalesce(outbox.partition_filter(subject, s.route, s.stream), subject, s.subject),
+            from_time = CASE WHEN from_now IS NULL OR from_now AND has_started THEN s.from_time
+                             WHEN from_now THEN coalesce(s.from_time, statement_timestamp()) END,
+            ordered = coalesce(ordered, s.ordered), max_attempts = coalesce(max_attempts, s.max_attempts),
+            ack_wait = coalesce(ack_wait, s.ack_wait), batch_size = coalesce(batch_size, s.batch_size),
+            run_as = coalesce(run_as, s.run_as), poison_policy = coalesce(poison_policy, s.poison_policy),
+            inbox = nullif(coalesce(inbox, s.inbox), ''), skip_markers = coalesce(skip_markers, s.skip_markers)
+        WHERE s.id = was.id RETURNING s.* INTO altered;
+        -- Messages that another filter no longer lets through are not missed.
+        UPDATE outbox.subscription_position p SET open = '{}'
+        WHERE p.subscription = was.id AND altered.subject <> was.subject;
+        IF outbox.inbox_of(was) <> outbox.inbox_of(altered) AND outbox.inbox_of(was) IS DISTINCT FROM carried THEN
+            carried := outbox.inbox_of(was);
+            PERFORM outbox.carry_inbox(carried, outbox.inbox_of(altered));
+        END IF;
+        IF has_started AND from_now <> (was.from_time IS NOT NULL) THEN
+            RAISE WARNING USING MESSAGE = format('from_now does not move subscription %s/%s', was.stream, durable),
+                DETAIL = 'The subscription has already started, and keeps its position.',
+                HINT = CASE WHEN from_now
+                    THEN 'Let it go on. To give up the messages that wait in the stream, unsubscribe, and subscribe '
+                         'with another name and from_now.'
+                    ELSE 'To get earlier events, have their publisher replay them, because a rewind would repeat all '
+                         'effects. See docs/replay.md, "A consumer needs old events again".' END;
+        END IF;
+    END LOOP;
+    IF inbox <> '' AND EXISTS (SELECT FROM outbox.inbox i WHERE i.consumer = carried COLLATE "C") THEN
+        RAISE NOTICE 'the entries of inbox "%" were copied to "%"', carried, inbox
+            USING DETAIL = 'The subscription still skips the events that it has handled, also in a replay.',
+            HINT = 'To handle them again, keep the default inbox and call outbox.rewind_subscription().';
+    END IF;
+    -- The default policy is no reason for a warning.
+    PERFORM outbox.check_order(altered)
+    WHERE poison_policy IS NOT NULL OR ordered IS NOT NULL AND altered.poison_policy = 'block';
+    PERFORM outbox.check_filter(
+        CASE WHEN altered.route IS NULL THEN subject ELSE replace(subject, '{partition}', '*') END) WHERE subject <> '';
+    PERFORM outbox.tell_consumers(true);
+END $$;
 INSERT INTO outbox.privileges VALUES ('consumer', 'EXECUTE', 'alter_subscription', NULL, '1.2.0');
 
 -- ---- sql/install/consume/take_over.sql
@@ -2330,6 +2708,32 @@ INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('consumer
 
 -- ---- sql/install/consume/parked.sql
 
+CREATE OR REPLACE FUNCTION outbox.discard_parked_for(caller oid, stream text, durable text, id bigint) RETURNS bigint
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    own integer[] := outbox.managed_subscriptions(caller, stream, durable);
+    queue integer := outbox.queue_of(own);
+    chosen bigint;
+BEGIN
+    IF id IS NULL THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'id must not be null', HINT = 'To discard all, leave it out.';
+    END IF;
+    id := nullif(id, -1);
+    IF queue IS NOT NULL THEN
+        RETURN outbox.discard_queued(queue, own, id);
+    END IF;
+    chosen := outbox.discard_messages(own, id, false);
+    -- Other messages may have waited for these. Without the library there is no worker to tell.
+    IF EXISTS (SELECT FROM outbox.subscription_states()) THEN
+        PERFORM outbox.tell_consumers(false);
+    END IF;
+    RETURN chosen;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.discard_parked(stream text, durable text, id bigint DEFAULT -1) RETURNS bigint
+LANGUAGE c VOLATILE PARALLEL UNSAFE AS 'MODULE_PATHNAME', 'outbox_for_caller';
+COMMENT ON FUNCTION outbox.discard_parked IS
+'removes parked messages of a subscription, and returns their number. Without an id, it removes all';
 INSERT INTO outbox.privileges SELECT 'consumer', 'EXECUTE', unnest('{retry_parked, discard_parked}'::name[]);
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'operator', 'EXECUTE', unnest('{retry_parked, discard_parked}'::name[]), '1.2.0';
@@ -2404,6 +2808,48 @@ VALUES ('consumer', 'EXECUTE', 'snooze_message', '1.8.0');
 
 INSERT INTO outbox.privileges (kind, privilege, object, since) VALUES ('consumer', 'EXECUTE', 'listen', '1.7.0');
 
+-- ---- sql/install/queue/fill.sql
+
+CREATE OR REPLACE FUNCTION outbox.fill_queue(subscription integer, messages outbox.message[], nats_time timestamptz)
+RETURNS integer LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp
+SET plan_cache_mode = force_generic_plan SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off AS $$
+#variable_conflict use_variable
+DECLARE
+    queue integer;
+    inbox text;
+    is_history boolean;
+    is_new boolean[];
+    new_messages outbox.message[];
+    stored integer;
+BEGIN
+    SELECT q.id, outbox.inbox_of(s), s.inbox IS NOT NULL INTO STRICT queue, inbox, is_history
+    FROM outbox.subscription s JOIN outbox.queue q ON q.name = s.durable WHERE s.id = subscription;
+    IF is_history THEN
+        IF NOT outbox.accept_history(queue, messages, nats_time) THEN
+            RETURN 0;
+        END IF;
+        subscription := queue;
+        messages := outbox.as_live_messages(queue, messages);
+    END IF;
+    IF cardinality(messages) = 1 THEN
+        stored := outbox.store_lone_message(queue, subscription, inbox, messages[1], nats_time);
+        IF stored IS NOT NULL THEN
+            RETURN stored;
+        END IF;
+    END IF;
+    is_new := outbox.inbox_accept_many(inbox, ARRAY(SELECT u.event_id FROM unnest(messages) u));
+    -- The inbox may have forgotten an event that is still stored.
+    new_messages := ARRAY(
+        SELECT u.m FROM (SELECT unnest(messages) AS m, unnest(is_new) AS is_new) u
+        WHERE u.is_new AND NOT EXISTS (
+            SELECT FROM outbox.queued_message o WHERE o.queue = queue AND o.event_id = (u.m).event_id OFFSET 0));
+    PERFORM outbox.store_messages(queue, subscription, new_messages, nats_time);
+    stored := cardinality(new_messages);
+    UPDATE outbox.queue_room r SET room = r.room - stored WHERE r.queue = queue;
+    RETURN stored;
+END $$;
+
 -- ---- sql/install/queue/failing.sql
 
 CALL outbox.copy_comments('outbox.parked_messages', 'outbox.failing_messages');
@@ -2437,6 +2883,46 @@ VALUES ('operator', 'EXECUTE', 'erase_received', '1.6.0');
 
 -- ---- sql/install/queue/attempts.sql
 
+CREATE OR REPLACE FUNCTION outbox.give_back_many(queue text, messages text) RETURNS integer
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET lock_timeout = '200ms' AS $$
+DECLARE
+    parsed jsonb;
+    m record;
+    is_back boolean;
+    total integer := 0;
+BEGIN
+    BEGIN
+        parsed := messages::jsonb;
+    EXCEPTION WHEN untranslatable_character OR invalid_text_representation OR feature_not_supported THEN
+        -- An escaped backslash is spelled out first, so that it cannot begin another escape.
+        parsed := regexp_replace(replace(messages COLLATE "C", E'\\\\', E'\\u005c'),
+                                 E'\\\\u(0000|00[89a-f].|0[1-9a-f]..|[1-9a-f]...)', chr(63), 'gi')::jsonb;
+    END;
+    IF jsonb_typeof(parsed) IS DISTINCT FROM 'array' THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'messages must be a JSON array of objects';
+    END IF;
+    FOR m IN
+        SELECT r.*, r.wait_ms * interval '1 ms' AS wait
+        FROM jsonb_to_recordset(parsed) r (event_id uuid, attempt integer, outcome text, error text, wait_ms float8)
+    LOOP
+        IF m.outcome = 'snooze' THEN
+            is_back := outbox.snooze_message(queue, m.event_id, m.attempt, m.wait);
+        ELSIF m.outcome = 'release' THEN
+            is_back := outbox.give_back(queue, m.event_id, m.attempt, NULL, m.wait);
+        ELSIF m.outcome IN ('retry', 'park') AND m.error IS NOT NULL THEN
+            is_back := outbox.give_back(
+                queue, m.event_id, m.attempt, m.error, CASE m.outcome WHEN 'retry' THEN m.wait END);
+        ELSE
+            RAISE invalid_parameter_value USING MESSAGE = format('event %s has an invalid outcome', m.event_id),
+                DETAIL = 'It must be "release" or "snooze", or else "retry" or "park" with an error.';
+        END IF;
+        IF is_back AND m.outcome = 'park' THEN
+            PERFORM outbox.park_message(queue, m.event_id);
+        END IF;
+        total := total + is_back::integer;
+    END LOOP;
+    RETURN total;
+END $$;
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT 'consumer', 'EXECUTE', function, '2.0.0'
 FROM unnest('{attempt_lock_key, refuse_commit, begin_attempt, give_back_many, running_attempts, terminate_attempts,
@@ -2453,12 +2939,214 @@ CALL outbox.declare_reason('queue_full', 'warning', found_by => 'outbox.queue_fi
 
 -- ---- sql/install/queue/rebuild.sql
 
+CREATE OR REPLACE FUNCTION outbox.replay_covers(live outbox.subscription, subject text, aggregate_type text) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT ($2 IS NULL OR $2 = $1.subject OR $2 LIKE '%>' AND $1.subject ^@ rtrim($2, '>')
+            OR $1.subject IN ('', '>') AND $2 ~ '^[^.]*[.]>$' AND NOT EXISTS (
+                SELECT FROM outbox.routing r
+                WHERE (r.subject_template ^@ rtrim($2, '>') COLLATE "default")
+                      <> (r.stream = coalesce($1.route, $1.stream) COLLATE "default")))
+       AND ($3 IS NULL
+            OR ARRAY[$3] = ARRAY(SELECT r.aggregate_type::text COLLATE "default" FROM outbox.routing r
+                                 WHERE r.stream = coalesce($1.route, $1.stream) COLLATE "default"))
+$$;
+CREATE OR REPLACE FUNCTION outbox.check_history(
+    live outbox.subscription, held_at timestamptz, stream text, prefix text, partial boolean, replay_is_done boolean)
+RETURNS void LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    latest record;
+    job record;
+    flaw text;
+BEGIN
+    SELECT r.*, bool_or(r.state IN ('queued', 'running')) OVER () AS any_runs,
+           first_value(r.source IN ('archive', 'clickhouse') AND r.state = 'done' AND r.done > 0
+                       AND num_nonnulls(r.from_time, r.aggregate_id, r.event_type) = 0
+                       AND r.target_prefix IS NOT DISTINCT FROM prefix COLLATE "C"
+                       AND outbox.replay_covers(live, r.subject, r.aggregate_type))
+               OVER (ORDER BY r.requested_at) AS follows_archive
+    INTO latest
+    FROM outbox.replays r WHERE r.target_stream = stream COLLATE "C" ORDER BY r.requested_at DESC LIMIT 1;
+    IF NOT FOUND AND replay_is_done IS NOT TRUE THEN
+        RAISE object_not_in_prerequisite_state
+            USING MESSAGE = format('this database has not replayed into stream "%s"', stream),
+            DETAIL = 'The queue would go live on whatever that stream has by now.',
+            HINT = 'If another database has replayed after the hold, and its outbox.replays shows done, '
+                   'pass replay_is_done => true.';
+    END IF;
+    SELECT * INTO job FROM jsonb_to_record(outbox.recorded_replay(latest.batch_id)) j (
+        has_end boolean, lacks_oldest boolean, unsure_from timestamptz);
+    flaw := CASE
+        WHEN latest.batch_id IS NULL THEN NULL
+        WHEN latest.any_runs THEN 'A replay into it is not done yet.'
+        WHEN latest.state <> 'done' THEN format('The last replay into it is %s.', latest.state)
+        WHEN job.has_end THEN 'The last replay into it has an end, so later events may be missing.'
+        WHEN latest.requested_at < held_at OR latest.source IN ('archive', 'clickhouse')
+        THEN 'The last replay into it ends before the hold, so events in between would be missing.'
+        WHEN latest.target_prefix IS DISTINCT FROM prefix COLLATE "C"
+        THEN format('The last replay into it has the target_prefix %L.', latest.target_prefix)
+        WHEN latest.done = 0 THEN 'The last replay into it has sent no event.'
+        WHEN num_nonnulls(latest.aggregate_id, latest.event_type) > 0
+             OR EXISTS (SELECT FROM outbox.subscription s
+                        WHERE s.durable = live.durable
+                          AND NOT outbox.replay_covers(s, latest.subject, latest.aggregate_type))
+        THEN 'The last replay into it has a filter that may leave out events of the queue.'
+        WHEN EXISTS (SELECT FROM outbox.replays r
+                     WHERE r.target_stream = stream COLLATE "C" AND r.source = 'log' AND r.batch_id <> latest.batch_id)
+        THEN 'It has had an earlier replay, so older events may follow newer ones.'
+        WHEN job.unsure_from < held_at
+        THEN 'The last replay into it has passed an event from before the hold that was not published yet.'
+        WHEN live.subject IN ('', '>') AND num_nonnulls(latest.subject, latest.aggregate_type) = 0
+             AND EXISTS (SELECT FROM outbox.routing)
+        THEN 'It has the events of all routes, and neither the replay nor the queue has a filter.' END;
+    IF flaw IS NOT NULL THEN
+        RAISE object_not_in_prerequisite_state
+            USING MESSAGE = format('cannot rebuild queue "%s" from stream "%s"', live.durable, stream), DETAIL = flaw,
+            HINT = 'After the hold, end pauses, clear dead letters, and wait until the backlog is published. Then '
+                   'replay all events of the queue into a new stream, and wait until outbox.replays shows done. '
+                   'Filter it by the queue''s subject. With routes, use the stream''s, such as ''outbox.>''.';
+    ELSIF latest.batch_id IS NOT NULL AND partial IS NOT TRUE
+        AND (latest.from_time IS NOT NULL OR latest.from_position > 1
+             OR (job.lacks_oldest OR outbox.has_removed_events()) AND NOT latest.follows_archive)
+    THEN
+        RAISE object_not_in_prerequisite_state
+            USING MESSAGE = format('stream "%s" may lack the oldest events', stream),
+            DETAIL = 'Its replay has a start, or this database has removed old events.',
+            HINT = 'Rebuild from the table, as in docs/read-models.md. '
+                   'To build the read model only from the events that were replayed, pass partial => true.';
+    END IF;
+END $$;
+CREATE OR REPLACE FUNCTION outbox.rebuild_queue_for(
+    caller oid, stream text, durable text, target_stream text, target_prefix text, partial boolean,
+    replay_is_done boolean)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    queue integer := outbox.queue_of(outbox.managed_subscriptions(caller, stream, durable));
+    live outbox.subscription;
+    held_at timestamptz;
+    history integer;
+BEGIN
+    IF queue IS NULL THEN
+        RAISE wrong_object_type USING MESSAGE = format('subscription %s/%s is not a queue', stream, durable),
+            HINT = 'See "Rebuild a subscription" in docs/reference/subscriptions.md.';
+    ELSIF num_nulls(target_stream, target_prefix) > 0 THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'target_stream and target_prefix must not be null';
+    END IF;
+    PERFORM outbox.check_subscription(target_stream, durable, target_prefix, NULL, NULL, NULL);
+    PERFORM outbox.stop_handlers(queue);
+    held_at := (outbox.lock_rebuild(queue)).held_at;
+    PERFORM outbox.drop_history(queue);
+    SELECT * INTO live FROM outbox.subscription s WHERE s.id = queue;
+    IF held_at IS NULL THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = format('queue "%s" is not held', durable),
+            DETAIL = 'It would miss the events between the replay and this call.',
+            HINT = format('Run SELECT outbox.hold_queue(%L, %L); and then replay.', stream, durable);
+    ELSIF target_prefix ~ '[*>]' OR EXISTS (
+        SELECT FROM outbox.subscription s
+        WHERE s.durable = live.durable AND target_stream COLLATE "C" IN (s.stream, s.route))
+    THEN
+        RAISE invalid_parameter_value
+            USING MESSAGE = 'the history needs its own stream, and a prefix without wildcards',
+            HINT = 'Pass the target_stream and target_prefix of the replay.';
+    END IF;
+    PERFORM outbox.check_history(live, held_at, target_stream, target_prefix, partial, replay_is_done);
+    PERFORM outbox.empty_queue(queue);
+    DELETE FROM outbox.inbox_version v WHERE v.consumer = outbox.inbox_of(live) COLLATE "C";
+    DELETE FROM outbox.inbox i WHERE i.consumer = outbox.inbox_of(live) COLLATE "C";
+    UPDATE outbox.subscription s SET from_time = held_at WHERE s.durable = live.durable;
+    UPDATE outbox.queue_rebuild r SET prefix = target_prefix, failure = NULL, partial = partial WHERE r.queue = queue;
+    INSERT INTO outbox.subscription (
+        id, stream, durable, subject, run_as, ordered, max_attempts, ack_wait, batch_size, poison_policy, inbox,
+        skip_markers)
+    OVERRIDING SYSTEM VALUE
+    VALUES (outbox.unused_id('subscription'), target_stream, durable, outbox.history_filter(durable, target_prefix),
+            live.run_as, true, live.max_attempts, live.ack_wait, live.batch_size, 'park', outbox.inbox_of(live), true)
+    RETURNING id INTO history;
+    PERFORM outbox.rewind_positions(ARRAY[history], 'whole');
+    PERFORM outbox.announce_queue(NULL, '', true);
+END $$;
+CREATE FUNCTION outbox.accept_history(queue integer, messages outbox.message[], nats_time timestamptz) RETURNS boolean
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    rebuild outbox.queue_rebuild := (SELECT r FROM outbox.queue_rebuild r WHERE r.queue = queue);
+    flaw text;
+BEGIN
+    SELECT min(CASE
+        WHEN b.began < nats_time - (clock_timestamp() - rebuild.held_at)
+        THEN 'began before the hold, so events in between would be missing'
+        WHEN scope.is_narrow OR EXISTS (
+            SELECT FROM outbox.subscription s JOIN outbox.queue q ON q.name = s.durable
+            WHERE q.id = queue AND s.inbox IS NULL AND NOT outbox.replay_covers(s, scope.subject, scope.aggregate_type))
+        THEN 'has an end, or a filter that may leave out events of the queue'
+        WHEN scope.lacks_oldest AND rebuild.partial IS NOT TRUE
+        THEN 'lacks the oldest events, which needs partial => true' END)
+    INTO flaw
+    FROM (SELECT m.headers->>'x-replay-batch-id', m.headers->>'x-replay-scope',
+                 min(m.published_at - (m.headers->>'x-replay-age')::bigint * interval '1 ms')
+          FROM unnest(messages) m GROUP BY 1, 2) b (batch_id, scope, began),
+         jsonb_to_record(b.scope::jsonb) scope (subject text, aggregate_type text, is_narrow boolean, lacks_oldest boolean)
+    WHERE NOT EXISTS (SELECT FROM outbox.replays r WHERE r.batch_id::text = b.batch_id);
+    IF flaw IS NOT NULL AND rebuild.failure IS NULL THEN
+        UPDATE outbox.queue_rebuild r SET failure = 'its replay ' || flaw WHERE r.queue = queue;
+    END IF;
+    RETURN coalesce(flaw, rebuild.failure) IS NULL;
+END $$;
+COMMENT ON FUNCTION outbox.accept_history IS
+'part of outbox.fill_queue(): fails the rebuild if messages show that another database''s replay is unfit';
+CREATE OR REPLACE FUNCTION outbox.end_history(history integer) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    queue integer := outbox.queue_of(ARRAY[history]);
+    failure text;
+BEGIN
+    failure := (outbox.lock_rebuild(queue)).failure;
+    SELECT CASE WHEN failure IS NOT NULL THEN failure
+                WHEN p.stream_history IS DISTINCT FROM 'whole' OR l.subscription IS NOT NULL
+                THEN format('stream %s has lost messages, by its limits or an erasure', s.stream)
+                WHEN NOT EXISTS (SELECT FROM outbox.inbox i WHERE i.consumer = s.inbox)
+                THEN format('stream %s has no message for %s', s.stream, s.subject) END
+    INTO failure
+    FROM outbox.subscription s JOIN outbox.subscription_position p ON p.subscription = s.id
+    LEFT JOIN outbox.subscription_loss l ON l.subscription = s.id
+    WHERE s.id = history AND s.inbox IS NOT NULL AND NOT s.paused;
+    -- Bare events are ordered by their stream, so those of another partition would overtake the history.
+    IF NOT FOUND OR failure IS NULL AND EXISTS (
+        SELECT FROM outbox.subscription s
+        JOIN outbox.queued_message m ON m.order_key = hashtextextended(' ' || s.stream, queue)
+        WHERE s.id = queue AND s.route IS NOT NULL)
+    THEN
+        RETURN;
+    END IF;
+    PERFORM outbox.drop_history(queue);
+    UPDATE outbox.queue_rebuild r SET failure = failure, stored_at = clock_timestamp() WHERE r.queue = queue;
+    PERFORM outbox.go_live(queue) WHERE failure IS NULL;
+    PERFORM outbox.tell_consumers(true);
+END $$;
 CALL outbox.declare_reason('queue_rebuilding', 'warning', found_by => 'outbox.rebuild_findings',
     section => 'Queue is rebuilt', meaning => 'a queue is held, or has not handled its history yet',
     remedy => 'Keep the handlers of this queue running. The warning ends by itself.');
 CALL outbox.declare_reason('rebuild_failed', 'critical', found_by => 'outbox.rebuild_findings',
     section => 'Queue is rebuilt', meaning => 'a queue stays held, because its history was empty or incomplete',
     remedy => 'Replay into a new stream, and rebuild the queue again.');
+CREATE FUNCTION outbox.replay_scope(batch_id uuid) RETURNS jsonb
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT jsonb_strip_nulls(jsonb_build_object(
+        'subject', j.subject, 'aggregate_type', j.aggregate_type,
+        'is_narrow', nullif(j.has_end OR num_nonnulls(j.aggregate_id, j.event_type) > 0, false),
+        'lacks_oldest', nullif(
+            greatest(j.takeover_from_time, j.from_time) > '-infinity' OR j.from_position > 1
+            OR (j.lacks_oldest OR outbox.has_removed_events()) AND NOT EXISTS (
+                SELECT FROM outbox.replay_job a
+                WHERE (a.target_stream, a.target_prefix) = (j.target_stream, j.target_prefix)
+                  AND a.source IN ('archive', 'clickhouse') AND a.state = 'done' AND a.done > 0 AND NOT a.has_start
+                  AND num_nonnulls(a.aggregate_id, a.event_type, nullif(a.subject, j.subject),
+                                   nullif(a.aggregate_type, j.aggregate_type)) = 0), false)))
+    FROM outbox.replay_job j WHERE j.batch_id = $1 AND j.source = 'log' AND j.target_prefix IS NOT NULL
+$$;
+COMMENT ON FUNCTION outbox.replay_scope IS 'for a replay''s worker: its header x-replay-scope, or null if it has none';
 CALL outbox.fix_settings('outbox.hold_queue_for');
 INSERT INTO outbox.privileges (kind, privilege, object, since)
 SELECT kind, 'EXECUTE', function, '2.0.0'
@@ -2613,8 +3301,104 @@ VALUES ('monitor', 'SELECT', 'erasures', '1.2.0');
 
 CALL outbox.copy_comments('outbox.queued_message', 'outbox.queued_bare');
 
+-- ---- sql/install/erase/deletions.sql
+
+CREATE FUNCTION outbox.erase_key_of(payload jsonb, key_columns text[]) RETURNS jsonb
+LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(jsonb_object_agg(c, payload -> c), '{}') FROM unnest(key_columns) c WHERE payload -> c IS NOT NULL
+$$;
+COMMENT ON FUNCTION outbox.erase_key_of IS 'part of outbox.erase(): the members of a captured row that form its key';
+CREATE FUNCTION outbox.erase_deletions(step jsonb)
+RETURNS TABLE ("position" bigint, event_type text, subject text, occurred_at timestamptz, dataschema text,
+               aggregate_version bigint, key_only jsonb)
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    c record;
+BEGIN
+    FOR c IN SELECT DISTINCT ON (t.delete_event) t.*, t.aggregate_id || ARRAY(
+                 SELECT a.attname::text
+                 FROM pg_constraint k JOIN pg_attribute a ON a.attrelid = k.conrelid AND a.attnum = ANY (k.conkey)
+                 WHERE k.conrelid = t.captured AND k.contype = 'p') AS key_columns
+             FROM outbox.captures t
+             WHERE t.aggregate_type = step->>'type' AND t.delete_event IS NOT NULL AND t.state ^@ 'enabled'
+             ORDER BY t.delete_event, t.id
+    LOOP
+        RETURN QUERY
+            WITH known AS MATERIALIZED (
+                SELECT * FROM outbox.erase_events(jsonb_set(step, '{position}', to_jsonb(outbox.last_position()))))
+            SELECT d.position, d.event_type, d.subject, v.occurred_at, v.dataschema, v.aggregate_version,
+                   CASE WHEN c.old_values THEN jsonb_build_object('old', k.key, 'new', NULL) ELSE k.key END
+            FROM known d
+            CROSS JOIN LATERAL (SELECT * FROM outbox.events e WHERE e.position = d.position OFFSET 0) v,
+            outbox.erase_key_of(CASE WHEN c.old_values THEN v.payload->'old' ELSE v.payload END, c.key_columns) k (key)
+            WHERE d.event_type = c.delete_event AND d.has_data AND d.position <= (step->>'position')::bigint
+              AND v.publish_state <> 'published'
+              -- The row may be back.
+              AND NOT EXISTS (
+                  SELECT FROM known w,
+                      LATERAL (SELECT e.payload FROM outbox.events e WHERE e.position = w.position OFFSET 0) l
+                  WHERE w.position > d.position AND w.event_type IN (c.insert_event, c.update_event)
+                    AND (CASE WHEN c.old_values THEN l.payload->'new' ELSE l.payload END @> k.key) IS NOT FALSE);
+    END LOOP;
+END $$;
+COMMENT ON FUNCTION outbox.erase_deletions IS 'part of outbox.erase(): the captured deletions that it keeps from consumers';
+CREATE FUNCTION outbox.erase_repeat_deletions(step jsonb) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    repeated bigint;
+BEGIN
+    SELECT count(outbox.enqueue(
+        step->>'type', step->>'id', d.event_type, d.key_only, '{"outbox-key-only": "true"}', d.subject,
+        occurred_at => d.occurred_at, dataschema => d.dataschema, aggregate_version => d.aggregate_version))
+    INTO repeated
+    FROM (SELECT * FROM outbox.erase_deletions(step) x ORDER BY x.position) d;
+    -- The aggregate is locked only now. outbox.erase_commit() tries again.
+    IF repeated > 0 AND repeated <> (SELECT count(*) FROM outbox.erase_deletions(step)) THEN
+        RAISE lock_not_available USING MESSAGE = 'the aggregate has changed during its erasure',
+            HINT = 'Call outbox.erase() again.';
+    END IF;
+END $$;
+COMMENT ON FUNCTION outbox.erase_repeat_deletions IS 'part of outbox.erase(): enqueues those deletions again';
+
+-- ---- sql/install/erase/database.sql
+
+CREATE OR REPLACE FUNCTION outbox.erase_step(step jsonb) RETURNS jsonb
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM set_config('synchronous_commit', replace(step->>'commit', 'off', 'local'), true);
+    PERFORM outbox.erase_record(step);
+    IF step ? 'data' THEN
+        PERFORM outbox.erase_repeat_deletions(step);
+        RETURN outbox.erase_data(step);
+    END IF;
+    -- The source may not have the ids of an earlier call yet.
+    UPDATE outbox.erasures e
+    SET call = (step->>'call')::uuid, at_source = false,
+        source_cut = jsonb_build_object('ids', coalesce(e.source_cut->'ids', '{}') || coalesce(step->'ids', '{}'))
+    WHERE e.aggregate_type = step->>'type' AND e.aggregate_id = step->>'id';
+    RETURN '{}';
+END $$;
+
 -- ---- sql/install/erase/bridge.sql
 
+CREATE OR REPLACE FUNCTION outbox.bridge_erasures() RETURNS jsonb
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN (
+        SELECT jsonb_build_object(
+            'type', encode(convert_to(e.type, 'UTF8'), 'hex'), 'id', encode(convert_to(e.id, 'UTF8'), 'hex'),
+            'by', encode(convert_to(e.erased_by, 'UTF8'), 'hex'), 'call', e.call, 'at', e.erased_at,
+            'position', e.position, 'ids', part.ids,
+            -- The source's receipts may not show these yet.
+            'published', ARRAY(SELECT v.event_id FROM unnest(part.ids) i,
+                                   LATERAL (SELECT * FROM outbox.events l WHERE l.event_id = i OFFSET 0) v
+                               WHERE v.publish_state = 'published'))
+        FROM (SELECT * FROM outbox.erasures u WHERE NOT u.at_source ORDER BY u.erased_at LIMIT 1) e (type, id),
+        LATERAL (SELECT ARRAY(
+            SELECT i FROM (SELECT jsonb_object_keys(e.source_cut->'ids')::uuid
+                           UNION SELECT v.event_id FROM outbox.erase_events(to_jsonb(e)) v) ids (i)
+            WHERE (i <= (SELECT (e.source_cut->>'after')::uuid)) IS NOT TRUE ORDER BY i LIMIT 2000) OFFSET 0) part (ids));
+END $$;
 CREATE OR REPLACE FUNCTION outbox.bridge_erase_parked(erasure jsonb) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -3018,6 +3802,7 @@ BEGIN
         'taken_name_findings(OUT reason text, OUT detail text, OUT remedy text) RETURNS SETOF record',
         'taken_names(tables regclass[] DEFAULT NULL, OUT captured regclass, OUT column_name name, OUT problem text,
                      OUT reason text, OUT remedy text) RETURNS SETOF record',
+        'warn_of_overtaking(aggregate_type text, old_streams text[]) RETURNS void',
         'warn_of_taken_name(tables regclass[], new_name text) RETURNS void']
     LOOP
         name := pg_catalog.split_part(head, '(', 1);

@@ -68,6 +68,7 @@ typedef struct BrokerConfig
 	const char *stream_config;	/* of a created stream, valid by stream_config.h; NULL or "": the defaults */
 	bool		for_replay;		/* the stream takes prefixed copies of a replay, so its consumers matter */
 	bool		stream_watch;	/* keep the facts of stream and account fresh, also while all is well */
+	bool reads_duplicates; /* see stored_types in BrokerOutcome */
 	bool		stream_create;	/* create the stream if it is missing, one that takes batches if
 								 * the server knows them */
 	int			duplicate_window_ms;	/* of a created stream */

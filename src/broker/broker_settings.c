@@ -181,6 +181,7 @@ broker_settings_equal(const BrokerSettings *settings, const BrokerConfig *config
 	}
 	return mine->tls_handshake_first == config->tls_handshake_first &&
 		mine->stream_watch == config->stream_watch &&
+		mine->reads_duplicates == config->reads_duplicates &&
 		mine->stream_create == config->stream_create &&
 		mine->duplicate_window_ms == config->duplicate_window_ms &&
 		mine->ack_timeout_ms == config->ack_timeout_ms &&

@@ -275,11 +275,15 @@ make_events(const OutboxRule *rule, OutboxOperation operation, const OutboxRowDa
 
 	for (int i = 0; i < out.count; i++)
 	{
+		Size size;
+
 		outbox_event_check_content(&out.events[i]);
-		if (outbox_event_size(&out.events[i]) <= (Size) outbox_max_payload)
+		size = outbox_event_size(&out.events[i]);
+		if (size <= (Size) outbox_max_payload && size <= OUTBOX_MAX_HEADER_BYTES)
 			continue;
 		/* A row that is older than the capture can be too large. It must be possible to delete or shorten it. */
-		if (old != NULL && !old->is_key_only && capture->projection == NULL && (out.removals > i || capture->old_values))
+		if (size > (Size) outbox_max_payload && old != NULL && !old->is_key_only && capture->projection == NULL &&
+			(out.removals > i || capture->old_values))
 		{
 			OutboxRowData key = *old;
 

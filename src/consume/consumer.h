@@ -95,7 +95,7 @@ typedef struct Consumer
 	int			ack_wait_ms;
 	int			batch_size;
 	Oid			message_type;	/* outbox.message */
-	TimestampTz	from_time;		/* what the stream had then is not wanted */
+	TimestampTz	from_time;		/* what the stream had then is not wanted; DT_NOBEGIN: all is */
 
 	/* The connection, and what came by it. */
 	BrokerConsumer *connection; /* NULL: none */

@@ -25,10 +25,12 @@
 
 #include "consume/consumer_event.h"
 #include "log/citus.h"
+#include "log/log.h"
 #include "runtime/clock.h"
 #include "runtime/lock_waits.h"
 #include "runtime/settings.h"
 #include "runtime/test_points.h"
+#include "wire/units.h"
 
 /* A transaction takes no more messages after this time. */
 #define BATCH_US INT64CONST(250000)
@@ -288,12 +290,23 @@ fail(Consumer *consumer, ConsumerTry *try, const ErrorData *error)
 
 /* ------------------------------------------------------- messages in memory */
 
+/* Whether a repair has brought back an event from before the subscription's beginning. */
+static bool
+was_excluded(const Consumer *consumer, const BrokerReceived *received)
+{
+	const char *first = consumer->from_time == DT_NOBEGIN ? NULL : outbox_consumer_header(received, "x-first-published");
+	int64_t unix_us;
+	int rest_ns;
+
+	return first != NULL && outbox_read_time(first, &unix_us, &rest_ns) && unix_us < outbox_unix_us(consumer->from_time);
+}
+
 /* Neither a schedule that the stream delivers in its time nor a marker is an event. */
 bool
 outbox_consumer_skips(const Consumer *consumer, const BrokerReceived *received)
 {
 	return (outbox_consumer_header(received, "Nats-Schedule") != NULL && outbox_consumer_header(received, "Nats-Schedule-Target") != NULL) ||
-		(consumer->skip_markers && outbox_consumer_header(received, "Nats-Marker-Reason") != NULL);
+		(consumer->skip_markers && outbox_consumer_header(received, "Nats-Marker-Reason") != NULL) || was_excluded(consumer, received);
 }
 
 /* Takes the next messages from the queue, and sets aside those that must follow another one into the table. */

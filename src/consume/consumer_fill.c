@@ -55,11 +55,13 @@ skips(const Consumer *consumer, const BrokerReceived *received)
 	return outbox_consumer_skips(consumer, received) || (consumer->stage == CONSUMER_STAGE_REBUILT && is_before_history(consumer, received));
 }
 
-/* is_before_history() needs the server's time, which the connection learns within a second of its first delivery. */
+/* A rebuild needs the server's time, which the connection learns within a second of its first delivery. */
 static bool
 must_wait(const Consumer *consumer)
 {
-	return consumer->stage == CONSUMER_STAGE_HELD || (consumer->stage == CONSUMER_STAGE_REBUILT && !consumer->has_nats_time);
+	return consumer->stage == CONSUMER_STAGE_HELD ||
+		((consumer->stage == CONSUMER_STAGE_HISTORY || consumer->stage == CONSUMER_STAGE_REBUILT) &&
+		 consumer->queue.head != NULL && !consumer->has_nats_time);
 }
 
 /* Returns how many messages fit. Nobody else stores any until the transaction ends. */

@@ -154,7 +154,7 @@ outbox_consumer_source_load(Consumer *consumer, BrokerConsumeConfig *config)
 	outbox_consumer_load(consumer, config);
 	/* The source's clock need not agree with ours. The time of the call can only make the beginning earlier. */
 	config->start_new = consumer->source.start_age_us >= 0;
-	consumer->from_time = asked_at - consumer->source.start_age_us;
+	consumer->from_time = config->start_new ? asked_at - consumer->source.start_age_us : DT_NOBEGIN;
 	consumer->stage = consumer->source.stage;
 	config->wants_own_past = true;
 	config->left_at_delivery = consumer->source.left_at_delivery;

@@ -380,8 +380,8 @@ outbox_consumer_load(Consumer *consumer, BrokerConsumeConfig *config)
 									   " FROM outbox.subscription s WHERE s.id = $1 AND s.revision = $2 AND NOT s.paused",
 							2, types, values);
 	leave_unless(SPI_processed > 0, "its subscription has changed");
-	consumer->from_time = DatumGetTimestampTz(outbox_spi_value(0, 11));
 	config->start_new = !outbox_spi_is_null(0, 11);
+	consumer->from_time = config->start_new ? DatumGetTimestampTz(outbox_spi_value(0, 11)) : DT_NOBEGIN;
 	consumer->stage = outbox_consumer_stage(outbox_spi_text(0, 16));
 	if (consumer->name == NULL)
 		read_subscription(consumer);

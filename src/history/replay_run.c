@@ -177,6 +177,9 @@ add_message(OutboxRun *run, OutboxRow *row)
 	next->target = target_of(run, envelope.stream);
 	if (next->target < 0)
 		return 0;
+	if (envelope.replay_scope != NULL)
+		envelope.replay_age_ms = (run->owner->now() - run->requested_at) / 1000;
+	envelope.first_published = run->source->first_published;
 	next->position = row->position;
 	next->created_at = row->created_at;
 	next->aggregate = outbox_source_aggregate(row);
@@ -346,8 +349,8 @@ record_first_times(OutboxRun *run)
 	return is_complete;
 }
 
-static void
-add_note(OutboxRun *run, const char *text)
+void
+outbox_run_add_note(OutboxRun *run, const char *text)
 {
 	size_t length = strlen(run->note);
 
@@ -361,7 +364,7 @@ note_stream(OutboxRun *run, int at, const char *text)
 	char note[2 * BROKER_TEXT_SIZE];
 
 	snprintf(note, sizeof(note), "stream \"%s\" %s", run->streams[at], text);
-	add_note(run, note);
+	outbox_run_add_note(run, note);
 }
 
 /* Ends the run if a stream lacks events, and notes what its counters leave open. */
@@ -419,7 +422,7 @@ conclude(OutboxRun *run, int64_t now_us)
 		outbox_run_end(run, OUTBOX_RUN_BAD_SOURCE, "the source has changed: it has yielded only %lld of the %lld events that it had at first",
 					   (long long) done, (long long) run->expected);
 	if (not_due > 0)
-		add_note(run, "events that are not due were left out, so replay them after their not_before if NATS has lost their schedules");
+		outbox_run_add_note(run, "events that are not due were left out, so replay them after their not_before if NATS has lost their schedules");
 	for (int i = 0; i < run->player.broker_count && run->player.lenient == NULL; i++)
 	{
 		if (run->player.stored[i].events > 0 && !run->checks[i].is_confirmed && !confirm_target(run, i, now_us))

@@ -78,6 +78,7 @@ struct OutboxRun
 	const OutboxEnvelope *envelope;
 	const char *target_stream; /* NULL: each event goes where its route leads */
 	bool (*leaves_out)(const OutboxRunMessage *message); /* optional; it is called with signals blocked, and must not fail */
+	int64_t requested_at; /* by the owner's clock; needed if the envelope has a scope */
 	int64_t done_before; /* events that earlier runs have sent */
 	int64_t not_due_before; /* events that they have found not due */
 	int64_t ahead; /* stored messages that are sent again, also those of earlier runs */
@@ -142,5 +143,6 @@ extern bool outbox_run_find_trouble(const OutboxRun *run, BrokerState state, Bro
 
 /* Closes the source. The connections are the owner's to close. */
 extern void outbox_run_close(OutboxRun *run);
+extern void outbox_run_add_note(OutboxRun *run, const char *text);
 
 #endif /* OUTBOX_REPLAY_RUN_H */

@@ -43,6 +43,7 @@ typedef struct OutboxReplaySource
 	int64_t		first_position; /* in ClickHouse, if nothing is known of the ranges before it */
 	int64_t		last_position;	/* of all that an archive has of the database, wanted or not */
 	int64_t		last_time;
+	int64_t first_published; /* of the last row, in a repair: when its stream first showed it; 0: not known */
 } OutboxReplaySource;
 
 /* Sets the error, and returns false. */

@@ -80,7 +80,7 @@ broker_denial_take(BrokerLink *link, const char *text)
 		return;
 	}
 	/* Our own greeting: not being allowed to ask about streams is no trouble. */
-	if (quote != NULL && is_api_subject(link->settings, quote + 1))
+	if (quote != NULL && is_api_subject(link->settings, quote + 1) && !broker_duplicate_is_denied(text))
 	{
 		broker_link_greeted(link);
 		return;

@@ -130,6 +130,7 @@ broker_flight_begin(BrokerFlight *flight, int slot, int count, void *cookie, int
 	flight->slots[slot].cookie = cookie;
 	flight->slots[slot].sent_us = sent_us;
 	flight->slots[slot].count = count;
+	flight->slots[slot].duplicate_of = 0;
 	flight->slots[slot].waiting = true;
 	keep_subject(&flight->slots[slot], subject);
 	flight->slots[slot].number = ++flight->begun;
@@ -272,9 +273,11 @@ report(BrokerFlight *flight, BrokerSlotList *list, int slot, BrokerOutcome *outc
 	   BrokerOutcomeKind kind)
 {
 	outcome->cookie = flight->slots[slot].cookie;
-	outcome->kind = kind;
-	outcome->duplicate = outcome->may_pass = false;
-	outcome->sequence = 0;
+	outcome->duplicate = flight->slots[slot].duplicate_of != 0 && kind != BROKER_LOST;
+	outcome->kind = outcome->duplicate ? BROKER_ACKED : kind;
+	outcome->sequence = flight->slots[slot].duplicate_of;
+	outcome->stored_types[0] = '\0';
+	outcome->may_pass = false;
 	outcome->count = flight->slots[slot].count;
 	outcome->code = 0;
 	outcome->status = 0;

@@ -40,6 +40,11 @@ take_denial(Broker *broker, const char *text)
 
 	if (text == NULL)
 		return;
+	if (broker_duplicate_is_denied(text))
+	{
+		broker_duplicate_deny(broker);
+		return;
+	}
 	if (broker->denial_begun == broker->flight.begun && strcmp(text, broker->denial) == 0)
 		return;
 	len = broker_denial_subject(text, subject, &cut);
@@ -61,7 +66,7 @@ read_back_size(int64_t stored_size, int64_t wire_size)
 	return wire_size * 4 / 3 + (stored_size - wire_size) * 6 + other_fields;
 }
 
-/* Stores the outcome of a message's own reply; false when it came too late for it. */
+/* Stores the outcome of a message's own reply; false when it came too late for it, or is not the last one. */
 static bool
 report_reply(Broker *broker, const BrokerReply *reply, BrokerOutcome *outcome)
 {
@@ -75,6 +80,13 @@ report_reply(Broker *broker, const BrokerReply *reply, BrokerOutcome *outcome)
 		return false;
 	size = broker->flight.slots[slot].size;
 	sent_us = broker_flight_report(&broker->flight, slot, outcome, BROKER_BAD_REPLY);
+	if (outcome->duplicate)
+	{
+		if (reply->msg != NULL)
+			outbox_stored_message_types(broker_payload(reply->msg), (size_t) natsMsg_GetDataLength(reply->msg),
+										outcome->stored_types, sizeof(outcome->stored_types));
+		return true;
+	}
 	broker_reply_read(broker->link, reply, outcome);
 	if (outcome->kind == BROKER_ACKED)
 	{
@@ -85,8 +97,9 @@ report_reply(Broker *broker, const BrokerReply *reply, BrokerOutcome *outcome)
 		broker_watch_acked(broker, size * outcome->count);
 		if (broker->mark != NULL)
 			broker_mark_acked(broker, broker->flight.slots[slot].number, outcome);
+		return !broker_duplicate_ask(broker, outcome);
 	}
-	else if (outcome->kind == BROKER_REFUSED && outcome->code != JSStreamNotMatchErr)
+	if (outcome->kind == BROKER_REFUSED && outcome->code != JSStreamNotMatchErr)
 		broker_watch_refused(broker, size, broker->flight.slots[slot].wire_size, outcome);
 	else
 	{

@@ -5,6 +5,7 @@
  *	  broker.c			the public functions
  *	  broker_attempt.c	a thread that looks after the stream and connects
  *	  broker_denial.c	what the server says of a missing permission
+ *	  broker_duplicate.c	reads back the message that has a duplicate's id
  *	  broker_flight.c	the table of messages in flight
  *	  broker_life.c		when to connect, to whom, and when to leave
  *	  broker_link.c		one open connection, to its end
@@ -110,6 +111,7 @@ typedef struct BrokerSlot
 	uint64_t	number;			/* flight.begun when it began */
 	int			previous;		/* in its list */
 	int			next;			/* in its list, or in the free list */
+	uint64_t duplicate_of; /* the sequence that it reads back; 0: it is a message */
 	bool		waiting;		/* for its answer */
 	BrokerOutcomeKind ended;	/* in the list of those that get none: why */
 } BrokerSlot;
@@ -335,6 +337,11 @@ extern void broker_link_complain(BrokerLink *link, const char *words);
 /* broker_denial.c */
 extern void broker_denial_take(BrokerLink *link, const char *text);
 extern int	broker_denial_subject(const char *text, char *subject, bool *cut);
+
+/* broker_duplicate.c */
+extern bool broker_duplicate_ask(Broker *broker, const BrokerOutcome *ack);
+extern bool broker_duplicate_is_denied(const char *text);
+extern void broker_duplicate_deny(Broker *broker);
 
 /* broker_message.c */
 extern const char *broker_message_subject(const BrokerLink *link, const BrokerMessage *message);

@@ -20,6 +20,7 @@
 #include "runtime/meter.h"
 #include "runtime/settings.h"
 #include "wire/error_class.h"
+#include "wire/sighting.h"
 
 #define SETTLE_DELAY_US 5000
 
@@ -231,6 +232,26 @@ report_duplicate(OutboxRelay *relay, OutboxEvent *event, uint64 sequence, int64 
 					 "See docs/failures.md, \"Event id used before\".")));
 }
 
+/* Makes a dead letter of an event that the stream has dropped for a message of other types. False: that is not known. */
+static bool
+refuse_if_id_is_taken(OutboxRelay *relay, OutboxEvent *event, const BrokerOutcome *outcome, int64 now)
+{
+	const BrokerMessage *message = &event->message;
+	char types[sizeof(outcome->stored_types)];
+	char text[OUTBOX_FAILURE_TEXT_SIZE];
+
+	if (!outcome->duplicate || outcome->stored_types[0] == '\0')
+		return false;
+	outbox_sighting_types(message->headers, message->headers_len, message->data, message->data_len, types, sizeof(types));
+	if (types[0] == '\0' || strcmp(types, outcome->stored_types) == 0)
+		return false;
+	snprintf(text, sizeof(text), "JetStream: another event has this id: \"%.80s\" at sequence " UINT64_FORMAT
+			 "; enqueue this one with an id of its own, and discard it here", outcome->stored_types, outcome->sequence);
+	outbox_count_failure(relay, event, OUTBOX_ERROR_PERMANENT, "JetStream", 0, text);
+	refused(relay, event, OUTBOX_ERROR_PERMANENT, 0, text, now);
+	return true;
+}
+
 /* Whatever was sent with this outcome may be in the stream: one event, or all of a batch. */
 static void
 doubt_all(OutboxRelay *relay, const OutboxEvent *event)
@@ -348,11 +369,13 @@ outbox_outcome_take(OutboxRelay *relay, const BrokerOutcome *outcome, int64 now)
 	destination->in_flight_bytes -= event->schedule.bytes;
 	if (class == OUTBOX_ERROR_NONE)
 	{
+		(void) outbox_flow_outcome(&destination->flow, class, now, &delays);
+		if (refuse_if_id_is_taken(relay, event, outcome, now))
+			return;
 		if (!outcome->duplicate)
 			name_in_mark(destination, event, outcome);
 		else if (!outbox_doubt_exists(relay, event->schedule.position))
 			report_duplicate(relay, event, outcome->sequence, now);
-		(void) outbox_flow_outcome(&destination->flow, class, now, &delays);
 		acked(relay, event, now);
 		return;
 	}

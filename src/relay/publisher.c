@@ -86,6 +86,7 @@ configure(OutboxDestination *destination, bool is_former, bool is_bridged)
 	config.paused = &destination->paused;
 	config.schedule_subjects = schedules;
 	config.stream_watch = true;
+	config.reads_duplicates = true;
 	config.mark = &destination->mark;
 	config.max_pause_ms = Min(outbox_lease_ttl / 2, is_bridged ? BRIDGED_PAUSE_MS : PG_INT32_MAX);
 	if (outbox_encode_stream_subjects(route != NULL ? route->subject_template : outbox_subject_template, subjects, sizeof(subjects)) < 0)

@@ -11,15 +11,19 @@
  */
 #include "postgres.h"
 
+#include "catalog/pg_type.h"
+#include "executor/spi.h"
 #include "miscadmin.h"
 #include "pgstat.h"
 #include "postmaster/bgworker.h"
 #include "storage/latch.h"
+#include "utils/builtins.h"
 #include "utils/memutils.h"
 
 #include "log/held.h"
 #include "log/log.h"
 #include "log/routes.h"
+#include "log/text.h"
 #include "replay/replay.h"
 #include "replay/replay_send.h"
 #include "runtime/clock.h"
@@ -45,6 +49,7 @@ typedef struct Replay
 	const OutboxReplayJob *job;
 	OutboxReplayOpen open;		/* NULL: the job's own source */
 	OutboxEnvelope envelope;
+	bool lacks_oldest; /* although it was asked for all events */
 	OutboxRun	run;
 	int64		total;
 
@@ -302,6 +307,24 @@ run_to_end(OutboxJobWorker *worker, OutboxRun *run)
 	return true;
 }
 
+/* What a queue of another database needs to know, if it is rebuilt from this replay. */
+static void
+load_scope(const OutboxReplayJob *job)
+{
+	Oid type = TEXTOID;
+	Datum id = CStringGetTextDatum(job->id);
+
+	outbox_spi_read("SELECT s::text, s ? 'lacks_oldest' AND NOT j.has_start,"
+					" (pg_catalog.extract('epoch', pg_catalog.clock_timestamp() - j.requested_at) * 1000000)::bigint"
+					" FROM outbox.replay_job j, outbox.replay_scope(j.batch_id) s WHERE j.batch_id = $1::uuid AND s IS NOT NULL",
+					1, &type, &id);
+	if (SPI_processed == 0)
+		return;
+	replay.envelope.replay_scope = MemoryContextStrdup(TopMemoryContext, outbox_text_to_utf8(outbox_spi_text(0, 1)));
+	replay.lacks_oldest = DatumGetBool(outbox_spi_value(0, 2));
+	replay.run.requested_at = now_us() - DatumGetInt64(outbox_spi_value(0, 3));
+}
+
 const OutboxEnvelope *
 outbox_replay_prepare(OutboxJobWorker *worker)
 {
@@ -312,6 +335,7 @@ outbox_replay_prepare(OutboxJobWorker *worker)
 	(void) outbox_held_load_bridge();
 	outbox_held_envelope(&replay.envelope);
 	replay.envelope.routes = outbox_routes_load(TopMemoryContext);
+	load_scope(&worker->job);
 	outbox_replay_end();
 	replay.envelope.subject_prefix = worker->job.target_prefix;
 	replay.envelope.replay_id = worker->job.id;
@@ -357,6 +381,8 @@ outbox_replay_send(OutboxReplayOpen open, int64 count)
 		return NULL;
 	if (run->state != OUTBOX_RUN_DONE)
 		return run->state == OUTBOX_RUN_CANCELLED ? "cancelled" : "stopped";
+	if (replay.lacks_oldest)
+		outbox_run_add_note(run, "it lacks the oldest events, which this database has removed");
 	/* A sidecar's source leaves out what was erased after the count, and does not say so. */
 	if (replay.total < 0 || job->takeover_position > 0)
 		replay.total = events_passed();

@@ -375,6 +375,15 @@ next(OutboxReplaySource *base, OutboxRow *row)
 	return result;
 }
 
+/* When a stream first showed the row that was just read, or a moment later. In microseconds since 1970; 0: not known. */
+int64
+outbox_replay_log_published_at(OutboxReplaySource *base, const OutboxRow *row)
+{
+	TimestampTz settled_at = outbox_ledger_settled_at(((LogSource *) base)->ledger, row->position);
+
+	return TIMESTAMP_NOT_FINITE(settled_at) ? 0 : Max(outbox_unix_us(settled_at), row->not_before);
+}
+
 /* Counts the events among the next rows. False: those were the last. For a source of which nothing else is asked. */
 bool
 outbox_replay_log_count(OutboxReplaySource *base, int64 *count)

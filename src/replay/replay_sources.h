@@ -24,6 +24,7 @@ outbox_replay_is_log(const OutboxReplayJob *job)
 
 extern OutboxReplaySource *outbox_replay_log_open(const OutboxReplayJob *job, OutboxDatabase *database,
 												  const OutboxEnvelope *envelope, int64 behind);
+extern int64 outbox_replay_log_published_at(OutboxReplaySource *base, const OutboxRow *row);
 extern bool outbox_replay_log_count(OutboxReplaySource *source, int64 *count);
 extern OutboxReplayPassed outbox_replay_log_passed(void);
 

@@ -290,31 +290,38 @@ count_events(const OutboxRetention *retention, int child)
 
 /* ------------------------------------------------------------------ retire */
 
-/* What is to stay of a child, as an array; settled: how many of those are in the ledger, which goes with the rest. */
-static Datum
-read_kept(const OutboxRetention *retention, int child, int *count, int *settled)
+/* What is to stay of a child. The ledger goes with the rest, so it must not change for these events. */
+typedef struct Kept
+{
+	Datum positions;
+	int count;
+	Datum buckets; /* of the ledger, which they are in */
+	Datum ledger_rows; /* in those buckets */
+} Kept;
+
+static Kept
+read_kept(const OutboxRetention *retention, int child)
 {
 	Oid			types[] = {INT4OID, TIMESTAMPTZOID, TIMESTAMPTZOID, INT4OID};
 	Datum		values[] = {Int32GetDatum(child), TimestampTzGetDatum(retention->before),
 					  TimestampTzGetDatum(retention->dead_before), Int32GetDatum(MAX_CARRIED)};
 
 	/* In one statement: what is published behind it must show. */
-	outbox_spi_run("SELECT coalesce(pg_catalog.array_agg(k), '{}'), pg_catalog.count(*)::integer,"
-				   " pg_catalog.count(outbox.settled_at(k))::integer FROM outbox.range_keeps($1, $2, $3, $4) k",
+	outbox_spi_run(psprintf("SELECT k.*, (SELECT pg_catalog.count(*) FROM outbox.ledger_%d WHERE bucket = ANY (k.buckets))"
+							" FROM (SELECT coalesce(pg_catalog.array_agg(p), '{}'), pg_catalog.count(*)::integer,"
+							"  coalesce(pg_catalog.array_agg(DISTINCT p / 1024), '{}') AS buckets FROM outbox.range_keeps($1, $2, $3, $4) p) k",
+							child),
 				   lengthof(types), types, values);
-	*count = DatumGetInt32(outbox_spi_result(2, 0));
-	*settled = DatumGetInt32(outbox_spi_result(3, 0));
-	return outbox_spi_result(1, 0);
+	return (Kept) {outbox_spi_result(1, 0), DatumGetInt32(outbox_spi_result(2, 0)), outbox_spi_result(3, 0), outbox_spi_result(4, 0)};
 }
 
-/* That number now. */
-static int
-count_settled(Datum kept)
+static bool
+is_any_published(int child, const Kept *kept)
 {
-	Oid			type = INT8ARRAYOID;
+	Oid			types[] = {INT8ARRAYOID, INT8OID};
+	Datum		values[] = {kept->buckets, kept->ledger_rows};
 
-	outbox_spi_run("SELECT pg_catalog.count(outbox.settled_at(k))::integer FROM pg_catalog.unnest($1) k", 1, &type, &kept);
-	return DatumGetInt32(outbox_spi_result(1, Int32GetDatum(-1)));
+	return is_true(psprintf("SELECT pg_catalog.count(*) <> $2 FROM outbox.ledger_%d WHERE bucket = ANY ($1)", child), lengthof(types), types, values);
 }
 
 /*
@@ -337,14 +344,14 @@ awaits_check(const OutboxRetention *retention, int child)
  * or erased since the range was archived. No stream has been found to have lost its events, and no replay wants them.
  */
 static bool
-is_still_right(const OutboxRetention *retention, int child, const OutboxArchived *archived, Datum kept, int settled)
+is_still_right(const OutboxRetention *retention, int child, const OutboxArchived *archived, const Kept *kept)
 {
 	Oid			types[] = {INT8ARRAYOID, INT4OID, TIMESTAMPTZOID, TIMESTAMPTZOID, BOOLOID, INT8OID};
-	Datum		values[] = {kept, Int32GetDatum(child), TimestampTzGetDatum(retention->before),
+	Datum		values[] = {kept->positions, Int32GetDatum(child), TimestampTzGetDatum(retention->before),
 					  TimestampTzGetDatum(retention->dead_before), BoolGetDatum(archived->wanted),
 					  Int64GetDatum(archived->ledger_rows)};
 
-	if (count_settled(kept) != settled || awaits_check(retention, child))
+	if ((!archived->wanted && is_any_published(child, kept)) || awaits_check(retention, child))
 		return false;
 	return is_true("SELECT NOT EXISTS (SELECT FROM outbox.range_keeps_dead($2, $3, $4) k WHERE k <> ALL ($1))"
 				   " AND outbox.loss_trouble($2) IS NULL AND outbox.replay_trouble($2, $3) IS NULL AND (NOT $5 OR outbox.range_changes($2) = $6)",
@@ -449,34 +456,30 @@ static bool
 retire_now(const OutboxRetention *retention, int child, int64 events, const OutboxArchived *archived)
 {
 	Oid			type = INT8ARRAYOID;
-	Datum		kept = archived->kept;
-	int			count = archived->kept_count;
-	int			settled;
+	Kept kept = {.positions = archived->kept, .count = archived->kept_count};
 	bool		done = false;
 
 	if (!outbox_retire_begin(retention))
 		return false;
 	/* Whether anything was published since the archive's plan is seen by the number of ledger rows. */
-	if (archived->wanted)
-		settled = count_settled(kept);
-	else
-		kept = read_kept(retention, child, &count, &settled);
+	if (!archived->wanted)
+		kept = read_kept(retention, child);
 	/* Copies that are rolled back would take space in the current child until that is removed. */
-	if (count >= MAX_CARRIED || (count > 0 && !wait_until_unused(child)))
+	if (kept.count >= MAX_CARRIED || (kept.count > 0 && !wait_until_unused(child)))
 	{
 		AbortCurrentTransaction();
 		return false;
 	}
 	/* Without the row locks, the copies would keep what outbox.erase() removes meanwhile. */
-	if (count > 0)
+	if (kept.count > 0)
 		outbox_spi_run(psprintf("INSERT INTO outbox.log_%u SELECT * FROM outbox.log_%d WHERE position = ANY ($1) FOR SHARE",
 								pg_atomic_read_u32(&retention->database->children->current_child), child),
-					   1, &type, &kept);
-	note_purge(retention, child, events, count);
+					   1, &type, &kept.positions);
+	note_purge(retention, child, events, kept.count);
 	OUTBOX_TEST_POINT("retire-copied");
 	/* A dump may have begun at any time up to here, so it is looked for last. */
 	if (try_to_lock(retention, child))
-		done = is_still_right(retention, child, archived, kept, settled) && is_true("SELECT outbox.dump_trouble() IS NULL", 0, NULL, NULL);
+		done = is_still_right(retention, child, archived, &kept) && is_true("SELECT outbox.dump_trouble() IS NULL", 0, NULL, NULL);
 	if (done)
 	{
 		empty(child, archived);

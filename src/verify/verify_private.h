@@ -95,8 +95,8 @@ extern const VerifyMeaning outbox_verify_reasons[];
 #define VERIFY_IS_UNCHECKED 64 /* it gets no finding, but counts against its stream's limits */
 #define VERIFY_IS_REPLAYED 128 /* only a replayed copy was found */
 
-/* A replayed copy is so much larger than its event: by three headers, and by the batch id in its Nats-Msg-Id. */
-#define VERIFY_REPLAY_BYTES 169
+/* A repaired copy is so much larger than its event: by four headers, and by the batch id in its Nats-Msg-Id. */
+#define VERIFY_REPLAY_BYTES 217
 
 #define VERIFY_IS_STRUCTURED 1
 #define VERIFY_HAS_OUR_SOURCE 2

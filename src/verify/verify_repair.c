@@ -79,6 +79,7 @@ read_wanted(RepairSource *source, OutboxRow *row)
 				 errmsg("the missing event at position %lld has left the log before it was repaired", (long long) source->wanted.position),
 				 errdetail("Retention does not wait for a repair."),
 				 errhint("Replay it from the archive. Raise outbox.retention, and call outbox.verify() again for the others.")));
+	source->base.first_published = outbox_replay_log_published_at(source->log, row);
 	source->verify->streams[source->wanted.routed].expected_sequence++;
 	add_to_batch(source);
 	return OUTBOX_SOURCE_ROW;

@@ -25,6 +25,8 @@
 #define OUTBOX_MAX_TEMPLATE 256
 #define OUTBOX_MAX_HEADER_KEY 256
 #define OUTBOX_MAX_HEADER_VALUE 65535
+/* All headers of the user, as JSON. JetStream takes 65535 bytes, ours included. */
+#define OUTBOX_MAX_HEADER_BYTES 64000
 #define OUTBOX_MAX_TTL INT64_C(999999999) /* seconds */
 /* Enough for any rendered subject. */
 #define OUTBOX_SUBJECT_BUFFER (OUTBOX_MAX_TEMPLATE + 3 * 4 * OUTBOX_MAX_AGGREGATE_ID + 1)

@@ -154,11 +154,25 @@ add_message_id(Builder *builder, const OutboxRow *row, const char *id)
 static void
 add_replay_headers(Builder *builder, const char *id)
 {
-	if (builder->envelope->replay_id == NULL)
+	const OutboxEnvelope *envelope = builder->envelope;
+	char text[64];
+
+	if (envelope->replay_id == NULL)
 		return;
 	add_header(builder, "x-replay", "true");
-	add_header(builder, "x-replay-batch-id", builder->envelope->replay_id);
+	add_header(builder, "x-replay-batch-id", envelope->replay_id);
 	add_header(builder, "x-original-event-id", id);
+	if (envelope->replay_scope != NULL)
+	{
+		snprintf(text, sizeof(text), "%lld", (long long) envelope->replay_age_ms);
+		add_header(builder, "x-replay-age", text);
+		add_header(builder, "x-replay-scope", envelope->replay_scope);
+	}
+	if (envelope->first_published != 0)
+	{
+		outbox_encode_time(envelope->first_published, text);
+		add_header(builder, "x-first-published", text);
+	}
 }
 
 static void

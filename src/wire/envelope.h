@@ -69,6 +69,9 @@ typedef struct OutboxEnvelope
 	const char *schedule_prefix;	/* of the subjects of messages that a stream keeps until their time; NULL: it never does */
 	const char *subject_prefix;	/* of a replay: put before the subject, with a dot; NULL: none */
 	const char *replay_id;		/* x-replay-batch-id; NULL: this is no replay. A replay's messages have no time to live */
+	const char *replay_scope; /* x-replay-scope; NULL: it is not sent, and neither is the age */
+	int64_t replay_age_ms; /* x-replay-age: the time since the replay was requested */
+	int64_t first_published; /* x-first-published, in microseconds since 1970; 0: it is not sent */
 } OutboxEnvelope;
 
 /*

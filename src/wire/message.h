@@ -73,6 +73,7 @@ typedef struct BrokerOutcome
 	int			round_trip_us;	/* ACKED: from broker_publish() to the ack */
 	char		text[BROKER_TEXT_SIZE];	/* all but ACKED: what happened, in words: printable
 										 * ASCII, never a secret */
+	char stored_types[BROKER_TEXT_SIZE]; /* duplicate: outbox_sighting_types() of the message that has the id */
 } BrokerOutcome;
 
 #endif /* OUTBOX_MESSAGE_H */

@@ -8,11 +8,13 @@
  */
 #include "wire/sighting.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #include "wire/json.h"
 
 #define UUID_LEN 36
+#define STRUCTURED "\r\nContent-Type: application/cloudevents+json"
 
 typedef struct Span
 {
@@ -85,7 +87,7 @@ outbox_sighting_read(const char *block, size_t size, OutboxSighting *sighting)
 
 	sighting->position = read_number(FIND(block, size, "ce-sequence"));
 	sighting->size = outbox_sighting_payload_size(block, size);
-	sighting->structured = find(block, size, "\r\nContent-Type: application/cloudevents+json").text != NULL;
+	sighting->structured = find(block, size, STRUCTURED).text != NULL;
 	sighting->source = outbox_sighting_hash(source.text, source.len);
 	sighting->time = outbox_sighting_hash(time.text, time.len);
 	sighting->kind = OUTBOX_COPY_RELEASED;
@@ -150,6 +152,23 @@ outbox_sighting_read_owner(const char *block, size_t size, const char *body, siz
 		sighting->names_erased = is_text(found, type) && is_text(find_member(body, body_size, "subject", text), id);
 	}
 	sighting->has_attributes = found.text != NULL;
+}
+
+void
+outbox_sighting_types(const char *block, size_t size, const char *body, size_t body_size, char *types, size_t types_size)
+{
+	Span aggregate_type = FIND(block, size, "ce-aggregatetype");
+	Span event_type = FIND(block, size, "ce-type");
+	char members[2][3 * OUTBOX_OWNER_SIZE];
+
+	if (aggregate_type.text == NULL && find(block, size, STRUCTURED).text != NULL)
+	{
+		aggregate_type = find_member(body, body_size, "aggregatetype", members[0]);
+		event_type = find_member(body, body_size, "type", members[1]);
+	}
+	types[0] = '\0';
+	if (aggregate_type.text != NULL && event_type.text != NULL)
+		snprintf(types, types_size, "%.*s %.*s", (int) aggregate_type.len, aggregate_type.text, (int) event_type.len, event_type.text);
 }
 
 int64_t

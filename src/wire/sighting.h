@@ -62,6 +62,9 @@ extern uint64_t outbox_sighting_hash(const char *text, size_t len);
 extern void outbox_sighting_read_owner(const char *block, size_t size, const char *body, size_t body_size,
 									   const char *type, const char *id, OutboxSighting *sighting);
 
+/* Writes the aggregate type and the event type, encoded as in headers, with a blank between them. Empty: the message does not name both. */
+extern void outbox_sighting_types(const char *block, size_t size, const char *body, size_t body_size, char *types, size_t types_size);
+
 /* Returns the size of the payload that a consumer for headers only has left out, or 0. */
 extern int64_t outbox_sighting_payload_size(const char *block, size_t size);
 

@@ -13,6 +13,7 @@
 
 #include "wire/buffer.h"
 #include "wire/json.h"
+#include "wire/sighting.h"
 #include "wire/subject.h"
 #include "wire/units.h"
 
@@ -354,13 +355,27 @@ outbox_stored_message_sequence(const char *text, size_t len)
 	return begin(&answer, text, len) ? (uint64_t) number(member(answer, "message"), "seq") : 0;
 }
 
+/* Decodes a stored message's "hdrs" or "data" into malloc'd bytes. NULL: it has none that can be read. */
+static char *
+decode_part(OutboxJson value, size_t len, size_t *size)
+{
+	char *bytes = malloc(len);
+	int decoded = bytes != NULL && outbox_json_copy_string(&value, bytes, len) ? outbox_decode_base64(bytes, strlen(bytes)) : -1;
+
+	*size = decoded < 0 ? 0 : (size_t) decoded;
+	if (decoded >= 0)
+		return bytes;
+	free(bytes);
+	return NULL;
+}
+
 bool
 outbox_stored_message_lacks(const char *text, size_t len, const char *id)
 {
 	OutboxJson answer;
 	OutboxJson value;
 	char *headers;
-	int size = -1;
+	size_t size;
 	bool lacks;
 
 	if (!begin(&answer, text, len) || number(member(answer, "message"), "seq") == 0)
@@ -368,12 +383,30 @@ outbox_stored_message_lacks(const char *text, size_t len, const char *id)
 	value = member(member(answer, "message"), "hdrs");
 	if (value.failed)
 		return true;
-	headers = malloc(len);
-	if (headers != NULL && outbox_json_copy_string(&value, headers, len))
-		size = outbox_decode_base64(headers, strlen(headers));
-	lacks = size >= 0 && memmem(headers, (size_t) size, id, strlen(id)) == NULL;
+	headers = decode_part(value, len, &size);
+	lacks = headers != NULL && memmem(headers, size, id, strlen(id)) == NULL;
 	free(headers);
 	return lacks;
+}
+
+void
+outbox_stored_message_types(const char *text, size_t len, char *types, size_t types_size)
+{
+	OutboxJson answer;
+	char *headers;
+	char *body;
+	size_t size;
+	size_t body_size;
+
+	types[0] = '\0';
+	if (!begin(&answer, text, len))
+		return;
+	headers = decode_part(member(member(answer, "message"), "hdrs"), len, &size);
+	body = decode_part(member(member(answer, "message"), "data"), len, &body_size);
+	if (headers != NULL)
+		outbox_sighting_types(headers, size, body == NULL ? "" : body, body_size, types, types_size);
+	free(headers);
+	free(body);
 }
 
 bool

@@ -106,6 +106,9 @@ extern uint64_t outbox_stored_message_sequence(const char *text, size_t len);
 /* Whether an answer to STREAM.MSG.GET has a message, and that message's headers don't contain the id. */
 extern bool outbox_stored_message_lacks(const char *text, size_t len, const char *id);
 
+/* Does outbox_sighting_types() for the message in such an answer. */
+extern void outbox_stored_message_types(const char *text, size_t len, char *types, size_t types_size);
+
 /* How far a consumer is behind, from the answer to CONSUMER.INFO. */
 typedef struct OutboxConsumerBacklog
 {

@@ -39,6 +39,7 @@ DECLARE
     was outbox.subscription;
     altered outbox.subscription;
     carried text;
+    has_started boolean;
 BEGIN
     PERFORM outbox.refuse_queue(durable, inbox);
     PERFORM outbox.check_subscription(stream, durable, nullif(subject, ''), max_attempts, ack_wait, batch_size);
@@ -54,13 +55,14 @@ BEGIN
     FOR was IN SELECT * FROM outbox.subscription s WHERE s.id = ANY (own) ORDER BY s.id LOOP
         PERFORM outbox.checked_handler(p, run_as) FROM to_regprocedure(was.handler || '(outbox.message)') p
         WHERE p IS NOT NULL AND handler IS NULL AND run_as IS NOT NULL;
+        has_started := EXISTS (SELECT FROM outbox.subscription_position p WHERE p.subscription = was.id);
         UPDATE outbox.subscription s SET
             revision = s.revision + 1,
             handler = CASE WHEN handler IS NULL THEN s.handler
                            ELSE outbox.checked_handler(handler, coalesce(run_as, s.run_as)) END,
             subject = coalesce(outbox.partition_filter(subject, s.route, s.stream), subject, s.subject),
-            from_time = CASE WHEN from_now THEN coalesce(s.from_time, statement_timestamp())
-                             WHEN from_now IS NULL THEN s.from_time END,
+            from_time = CASE WHEN from_now IS NULL OR from_now AND has_started THEN s.from_time
+                             WHEN from_now THEN coalesce(s.from_time, statement_timestamp()) END,
             ordered = coalesce(ordered, s.ordered), max_attempts = coalesce(max_attempts, s.max_attempts),
             ack_wait = coalesce(ack_wait, s.ack_wait), batch_size = coalesce(batch_size, s.batch_size),
             run_as = coalesce(run_as, s.run_as), poison_policy = coalesce(poison_policy, s.poison_policy),
@@ -73,8 +75,7 @@ BEGIN
             carried := outbox.inbox_of(was);
             PERFORM outbox.carry_inbox(carried, outbox.inbox_of(altered));
         END IF;
-        IF altered.from_time IS DISTINCT FROM was.from_time
-            AND EXISTS (SELECT FROM outbox.subscription_position p WHERE p.subscription = was.id) THEN
+        IF has_started AND from_now <> (was.from_time IS NOT NULL) THEN
             RAISE WARNING USING MESSAGE = format('from_now does not move subscription %s/%s', was.stream, durable),
                 DETAIL = 'The subscription has already started, and keeps its position.',
                 HINT = CASE WHEN from_now

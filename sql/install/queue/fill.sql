@@ -90,6 +90,9 @@ BEGIN
     SELECT q.id, outbox.inbox_of(s), s.inbox IS NOT NULL INTO STRICT queue, inbox, is_history
     FROM outbox.subscription s JOIN outbox.queue q ON q.name = s.durable WHERE s.id = subscription;
     IF is_history THEN
+        IF NOT outbox.accept_history(queue, messages, nats_time) THEN
+            RETURN 0;
+        END IF;
         subscription := queue;
         messages := outbox.as_live_messages(queue, messages);
     END IF;

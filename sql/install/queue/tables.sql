@@ -28,7 +28,8 @@ CREATE TABLE outbox.queue_rebuild (
     held_at   timestamptz,  -- null: the queue is live
     prefix    text,         -- of the subjects of its history; null: it has never had one
     stored_at timestamptz,  -- when it had stored that history
-    failure   text          -- why it stays held without it
+    failure   text,         -- why it stays held without it
+    partial   boolean       -- whether its history may lack the oldest events
 );
 COMMENT ON TABLE outbox.queue_rebuild IS 'the queues that outbox.hold_queue() holds, or has held';
 

@@ -81,7 +81,7 @@ BEGIN
     ledger_rows := outbox.range_changes(child);
     SELECT a.kept INTO kept FROM outbox.archives a
     WHERE a.range = range AND a.state = 'd' AND a.ledger_rows = ledger_rows AND a.removed_at IS NULL
-      AND NOT EXISTS (SELECT FROM outbox.range_keeps(child, before, dead_before, max_kept) k WHERE k <> ALL (a.kept))
+      AND NOT EXISTS (SELECT outbox.range_keeps(child, before, dead_before, max_kept) EXCEPT SELECT unnest(a.kept))
     ORDER BY a.id DESC LIMIT 1;
     IF NOT FOUND THEN
         SELECT coalesce(array_agg(k ORDER BY k), '{}') INTO kept FROM outbox.range_keeps(child, before, dead_before, max_kept) k;

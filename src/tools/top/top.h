@@ -229,8 +229,8 @@ typedef struct TopLink
 	const TopOptions *options;
 	LinkState	state;
 	PGconn	   *connection;
-	PostgresPollingStatusType polling;
-	int64_t		until_us;		/* in LINK_DOWN: the next attempt; in others: patience ends */
+	int attempt; /* in LINK_CONNECTING: of top_connect_start() */
+	int64_t		until_us;		/* in LINK_DOWN: the next attempt; in others: patience ends, or -1 */
 	TopSnapshot *asked;
 	TopSnapshot *ready;			/* has come; whoever takes it away frees it */
 	int			received;
@@ -240,6 +240,10 @@ typedef struct TopLink
 	char		error[TOP_ERROR_SIZE];	/* what went wrong last; empty: nothing since */
 	char		where[256];		/* the server's name */
 } TopLink;
+
+/* top_connect.c */
+extern int top_connect_start(const TopOptions *options);
+extern PGconn *top_connect_finish(int descriptor);
 
 /* top_link.c */
 extern void top_link_close(TopLink *link);

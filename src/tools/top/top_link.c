@@ -12,7 +12,6 @@
 #include "tools/top/top.h"
 
 #define RETRY_US 500000
-#define CONNECT_US 10000000
 #define ANSWER_US 30000000
 #define TEXT_OID 25
 
@@ -89,19 +88,14 @@ go_down(TopLink *link, const char *message)
 static void
 start_connecting(TopLink *link)
 {
-	const TopOptions *options = link->options;
-	const char *names[] = {"fallback_application_name", "connect_timeout", "dbname", "host", "port", "user", NULL};
-	const char *values[] = {cli_program, "10", options->dbname, options->host, options->port, options->user, NULL};
-
-	link->connection = PQconnectStartParams(names, values, 1);
-	if (link->connection == NULL || PQstatus(link->connection) == CONNECTION_BAD)
+	link->attempt = top_connect_start(link->options);
+	if (link->attempt < 0)
 	{
-		go_down(link, link->connection == NULL ? "out of memory" : PQerrorMessage(link->connection));
+		go_down(link, "could not start a thread to connect");
 		return;
 	}
 	link->state = LINK_CONNECTING;
-	link->polling = PGRES_POLLING_WRITING;
-	link->until_us = cli_now_us() + CONNECT_US;
+	link->until_us = -1;
 }
 
 /* After a statement was handed to libpq, with the result of that. */
@@ -143,12 +137,12 @@ encoding_statement(const TopLink *link)
 }
 
 static void
-go_on_connecting(TopLink *link)
+finish_connecting(TopLink *link)
 {
-	link->polling = PQconnectPoll(link->connection);
-	if (link->polling == PGRES_POLLING_FAILED)
-		go_down(link, PQerrorMessage(link->connection));
-	else if (link->polling == PGRES_POLLING_OK)
+	link->connection = top_connect_finish(link->attempt);
+	if (PQstatus(link->connection) != CONNECTION_OK)
+		go_down(link, link->connection == NULL ? "out of memory" : PQerrorMessage(link->connection));
+	else
 	{
 		(void) PQsetnonblocking(link->connection, 1);
 		(void) PQsetNoticeProcessor(link->connection, ignore_notice, NULL);
@@ -335,9 +329,7 @@ top_link_work(TopLink *link)
 			struct pollfd ready = top_link_socket(link);
 
 			if (poll(&ready, 1, 0) > 0)
-				go_on_connecting(link);
-			else if (late)
-				go_down(link, "the connection attempt timed out");
+				finish_connecting(link);
 			break;
 		}
 		case LINK_IDLE:
@@ -415,11 +407,9 @@ top_link_socket(const TopLink *link)
 {
 	struct pollfd wanted = {.events = POLLIN};
 
-	if (link->state == LINK_CONNECTING && link->polling == PGRES_POLLING_WRITING)
-		wanted.events = POLLOUT;
-	else if (expects_answer(link) && PQflush(link->connection) == 1)
+	if (expects_answer(link) && PQflush(link->connection) == 1)
 		wanted.events |= POLLOUT;
-	wanted.fd = PQsocket(link->connection);
+	wanted.fd = link->state == LINK_CONNECTING ? link->attempt : PQsocket(link->connection);
 	return wanted;
 }
 

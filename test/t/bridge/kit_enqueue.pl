@@ -54,7 +54,7 @@ my @calls = (
 	with(map { "(SELECT jsonb_object_agg('k' || g, 'v') FROM generate_series(1, $_) g)" } 100, 101),
 	(map { header($_, q{'v'}) } '', 'a b', 'k' x 256, 'k' x 257, 'ce-' . 'a' x 20, 'ce-' . 'a' x 21,
 		qw(a:b a!$%&*+-.^_`|~ ce- ce-a CE-a ce-A ce-id ce-data ce-aggregateversion ce-tracestate nats-x nats-ttl Content-TYPE)),
-	header('k', "repeat('x', 65535)", "repeat('x', 65536)",
+	header('k', "repeat('x', 63991)", "repeat('x', 63992)", "repeat('x', 65536)",
 		map { ("chr($_) || 'x'", "'x' || chr($_)", "'x' || chr($_) || 'x'") } 10, 32, 127, 133, 160, 228, 5760, 8202, 8203, 8232, 12288, 65279),
 	header('Nats-TTL', quoted(qw(never 0 1 999999999 1000000000 0000000001 1h30m 1m1h 1h5 0s 0h1s 1.5s h 277778h 1d))),
 	header('Nats-Schedule', quoted(qw(@not_before x))),
@@ -84,7 +84,9 @@ sub after_first
 my @repeats = map { after_first($_, 'return') } q{'a', '1', 'e', '1'}, q{'a', '1', 'e', '1', '{"try": "2"}'};
 my @others = map { (after_first($_, 'return'), after_first($_, 'error')) } q{'b', '1', 'e', '1'}, q{'a', '2', 'e', '1'},
   q{'a', '1', 'f', '1'}, q{'a', '1', 'e', '2'}, q{'a', '1', 'e', '1', subject => 's'};
-push @calls, "enqueue('b', '2', 'f', '2', event_id => $id, on_conflict => 'return')";
+my @other_types = map { "enqueue($_, event_id => $id, on_conflict => 'return')" } q{'b', '1', 'e', '{}'}, q{'a', '1', 'f', '{}'};
+my $large_headers = q{enqueue('a', '1', 'e', '{}', jsonb_build_object('a', repeat('x', 40000), 'b', repeat('x', 40000)))};
+push @calls, "enqueue('a', '2', 'e', '2', event_id => $id, on_conflict => 'return')", @other_types, $large_headers;
 
 my @traced = (with('NULL'), header('tracestate', q{'c=d'}), header('TRACEPARENT', "'$trace'"));
 
@@ -119,13 +121,17 @@ foreach my $db (qw(postgres shop))
 	my $error_of = sub { return ($node->psql($db, "SELECT outbox.$_[0]", extra_params => [ '-U', 'app' ]))[2] };
 
 	is($error_of->($_), '', "$db: a transaction may repeat an event") foreach @repeats;
-	like($error_of->($_), qr/exists already\nDETAIL: .*another event.*\nHINT: .*id of its own/,
+	like($error_of->($_), qr/exists already\nDETAIL: .*another type.*\nHINT: .*id of its own/,
 		"$db: it cannot give the id to another event: " . substr($_, 0, 45))
-	  foreach @others;
+	  foreach @others, @other_types;
+	like($error_of->($large_headers), qr/headers are too large\n.*\nHINT: .*payload/, "$db: headers that JetStream would refuse");
 
 	my $adopt = q{SELECT outbox.adopt('twice', aggregate_type => '''a''', aggregate_id => 'n', event_type => '''e''',
 		payload => 'to_jsonb(n)', backlog => 'true', %s)};
 	$node->safe_psql($db, q{CREATE TABLE twice AS SELECT md5('twice')::uuid AS id, n FROM generate_series(1, 2) n});
+	like(($node->psql($db, sprintf($adopt, q{event_id => 'gen_random_uuid()'})))[2], qr/determine the order.*HINT: .* sort/s,
+		"$db: a backlog needs an order");
+	$adopt =~ s/%s/sort => 'n', %s/;
 	my $refusal = ($node->psql($db, sprintf($adopt, q{event_id => 'id'})))[2];
 	my ($argument) = $refusal =~ /have the same event id.*HINT: .* or pass (event_id => '[^']*')/s;
 

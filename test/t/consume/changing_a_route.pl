@@ -67,13 +67,14 @@ sql(q{SELECT outbox.subscribe('ORDERS', 'd', 'public.handle', max_attempts => 1)
 await('SELECT count(*) = 4 FROM effects');
 await_idle();
 is(warned_of($fewer), '', 'nor while it has nothing to do');
+is(refused_for($_), join(' ', map { "ORDERS_$_/d" } 0 .. 3), "it would not get the events of a new stream: $_ is refused")
+  foreach q{route('order', 'ORDERS', partitions => 5)}, q{route('order', 'OTHER')}, q{unroute('order')};
 
 sql(q{INSERT INTO failing VALUES ('ORDERS_3', 'lock_not_available')});
 place(2);
 await('SELECT count(*) = 7 FROM effects');
 await(q{SELECT bool_and(held = (stream = 'ORDERS_3')::integer) FROM outbox.subscriptions});
-is(refused_for($_), 'ORDERS_3/d', "a partition is behind: $_ is refused")
-  foreach $fewer, q{route('order', 'ORDERS', partitions => 5)}, q{route('order', 'OTHER')}, q{unroute('order')};
+is(refused_for($fewer), 'ORDERS_3/d', 'a partition is behind, so fewer partitions are refused');
 is(warned_of($_), '', "no aggregate leaves it: $_ does not")
   foreach q{route('order', 'ORDERS', partitions => 4, stream_config => '{"max_msgs": 9}')}, q{route('invoice', 'BILLING')};
 
@@ -97,7 +98,8 @@ sql($resume);
 await('SELECT count(*) = 12 FROM effects');
 is(sql(q{SELECT DISTINCT string_agg(version::text, ' ' ORDER BY n) FROM effects GROUP BY id}), '1 2 3', 'and each aggregate is in order');
 
-sql(q{SELECT outbox.unsubscribe('ORDERS', 'd'); SELECT outbox.subscribe('OUTBOX', 'e', 'public.handle', ordered => false), outbox.subscribe('OUTBOX', 'f', 'public.handle');
+sql(q{SELECT outbox.unsubscribe('ORDERS', 'd');
+	SELECT outbox.subscribe('OUTBOX', 'e', 'public.handle', 'outbox.mail.>', ordered => false), outbox.subscribe('OUTBOX', 'f', 'public.handle');
 	SELECT outbox.pause_subscription('OUTBOX', 'e'), outbox.pause_subscription('OUTBOX', 'f')});
 is(warned_of(q{route('invoice', 'BILLING')}), 'OUTBOX/f', 'a type without events only warns of the default stream\'s ordered subscription that does not know its backlog');
 

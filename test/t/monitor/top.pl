@@ -6,6 +6,7 @@ use utf8;
 use warnings;
 
 use Encode qw(decode encode);
+use IO::Socket::INET;
 use IPC::Run;
 use OutboxQueue qw(flood);
 use OutboxTerminal;
@@ -34,6 +35,14 @@ sub run_top
 }
 
 my @there = ('-h', $node->host, '-p', $node->port);
+
+# --- a host that accepts the connection and never answers
+{
+	my $mute = IO::Socket::INET->new(LocalAddr => '127.0.0.1', Listen => 5) or die "listen: $!";
+	my $hosts = sprintf('host=127.0.0.1,%s port=%d,%d connect_timeout=2 dbname=%s', $node->host, $mute->sockport, $node->port, $db);
+
+	like((run_top(qw(-i 0.1), $hosts))[1], qr/\Aoutbox-top  postgres /, 'the second host is tried after connect_timeout');
+}
 
 # --- arguments
 foreach my $wrong (

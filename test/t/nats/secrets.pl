@@ -125,6 +125,14 @@ my @refused = ('htp://svc:S3cretPassw0rd@h', 'nats://svc:S3cret@h,S3cret', 'S3cr
 my ($code, $out, $err) = $node->psql($db, join('', map { "ALTER SYSTEM SET outbox.nats_url = '$_';\nSET outbox.nats_url = '$_';\n" } @refused), on_error_stop => 0);
 is(scalar(my @errors = $err =~ /ERROR:/g), 6, 'refused URLs');
 unlike($err =~ s/^LINE.*//gmr, $secret, 'refused URLs: not repeated');
+
+# Every role can read these. A restore still sets them.
+foreach my $setting ("outbox.nats_url = 'nats://svc:public\@127.0.0.1:1'", "outbox.archive_url = 'http://svc:public\@127.0.0.1:1/events'")
+{
+	like(($node->psql($db, "ALTER $_ SET $setting"))[2], qr/every role could read.*HINT: .*(login_file|ALTER SYSTEM)/s, "ALTER $_ refuses a password")
+	  foreach 'DATABASE template1', 'ROLE CURRENT_USER';
+	is(($node->psql($db, "BEGIN; SET check_function_bodies = off; ALTER DATABASE template1 SET $setting; ROLLBACK"))[2], '', 'but not in a restore');
+}
 my $conf = slurp_file($node->data_dir . '/postgresql.conf');
 $node->append_conf('postgresql.conf', "outbox.nats_url = '$refused[0]'");
 $node->safe_psql($db, 'ALTER SYSTEM RESET outbox.nats_url');

@@ -338,5 +338,17 @@ sql(q{SELECT outbox.grant_producer('app'), outbox.grant_reader('app')});
 check_trace();
 check_enqueued_events();
 
+sql(q{CREATE DATABASE ascii TEMPLATE template0 ENCODING SQL_ASCII LOCALE 'C'});
+is( $node->safe_psql(
+		'ascii', q{
+		CREATE EXTENSION outbox;
+		SELECT FROM outbox.subscribe_queue('OUTBOX', 'q');
+		SELECT FROM outbox.put_message('q', 'a', '1', 'e', '{}');
+		SELECT FROM outbox.receive('q');
+		SELECT FROM outbox.queued_message m, outbox.give_back_many('q',
+			format('[{"event_id": "%s", "attempt": 1, "outcome": "retry", "error": "caf\\u00e9"}]', (m.message).event_id));
+		SELECT last_error FROM outbox.queued_message}) =~ s/^\n+//r,
+	'caf?', 'SQL_ASCII records an error with a character that it cannot convert');
+
 check_no_crash($node);
 done_testing();

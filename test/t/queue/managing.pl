@@ -133,6 +133,8 @@ is(app("SELECT outbox.retry_parked($queue, @{[ parked_id('b/2') ]})"), 2, 'a mes
 is(receive(), 'b/1#2', 'the failed one comes first');
 give_back('b/1', 2, q{'secret'});
 is(parked(), 'a/1 a/2 a/3 b/1 b/2', 'it is parked again when it fails again');
+like(error_of("SELECT outbox.discard_parked($queue, (SELECT id FROM outbox.own_parked_messages WHERE false))"), qr/must not be null/,
+	'an id that was not found does not mean all');
 is(app("SELECT outbox.discard_parked($queue, @{[ parked_id('a/1') ]})"), 1, 'one message is discarded');
 is(parked() . receive(), 'a/2 a/3 b/1 b/2', 'the rest of its aggregate stays parked');
 is(state_of('a/1') . put('a/1'), 'OUTBOX/billing|discarded', 'it is neither called handled, nor stored again');

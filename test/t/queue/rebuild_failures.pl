@@ -50,15 +50,18 @@ is_refused(rebuild_from('SLOW'), 55000, 'not done yet', 'a replay that runs is r
 on_call(q{SELECT outbox.replay_cancel(batch_id) FROM outbox.replays WHERE target_stream = 'SLOW'});
 becomes(q{SELECT state = 'cancelled' FROM outbox.replays WHERE target_stream = 'SLOW'});
 is_refused(rebuild_from('SLOW'), 55000, 'is cancelled', 'and so is one that was cancelled');
-replay('NOTHING', q{aggregate_id => 'none'});
+replay('NOTHING', q{aggregate_type => 'order', aggregate_id => 'none'});
 is_refused(rebuild_from('NOTHING'), 55000, 'sent no event', 'or has sent nothing');
 is_refused(rebuild_from('NOTHING') =~ s/'nothing'/'other'/r, 55000, q{prefix 'nothing'}, 'or has another prefix');
 
 is_refused("SELECT outbox.hold_queue($queue, $_)", 22023, 'other options', "a hold does not change the queue: $_")
   foreach q{subject => 'outbox.mail.>'}, 'max_attempts => 1';
-replay('ONE', q{aggregate_id => '7'});
+replay('ONE', q{aggregate_type => 'order', aggregate_id => '7'});
 is_refused(rebuild_from('ONE', 'partial => true'), 55000, 'may leave out', 'a replay of one aggregate is refused');
-replay('NARROW', q{subject => 'outbox.order.7.>'});
+replay('TYPE', q{aggregate_type => 'order'});
+is_refused(rebuild_from('TYPE'), 55000, 'may leave out', q{and one of a type, because another may use the queue's subjects});
+on_call(step('outbox.replay(') =~ s/order\.\K>/7.>/r =~ s/REBUILD/NARROW/r =~ s/'rebuild'/'narrow'/r);
+becomes(q{SELECT state = 'done' FROM outbox.replays WHERE target_stream = 'NARROW'});
 is_refused(rebuild_from('NARROW'), 55000, 'may leave out', 'and so is one of fewer subjects than the queue has');
 replay('TWICE') foreach 1, 2;
 is_refused(rebuild_from('TWICE'), 55000, 'follow newer ones', 'and a replay behind another one');
@@ -106,6 +109,58 @@ replay('WHOLE');
 on_call(rebuild_from('WHOLE'));
 has_each_change(0, 'a new replay mends it');
 healthy('after the second try');
+
+# --- the replays of another database, which are known only by their messages
+my $other = new_cluster('other', nats => $nats, extra => "outbox.stream = 'THEIRS'\noutbox.subject_template = 'theirs.{aggregate_type}'");
+
+sub replay_elsewhere
+{
+	my ($stream, $arguments) = @_;
+
+	$other->safe_psql('postgres', "SELECT outbox.replay(target_stream => '$stream', target_prefix => lower('$stream'), $arguments)");
+	wait_for_query($other, 'postgres', q{SELECT bool_and(state = 'done') FROM outbox.replays}) or die 'not replayed';
+	return $other->safe_psql('postgres', "SELECT note FROM outbox.replays WHERE target_stream = '$stream'");
+}
+
+sub rebuild_theirs
+{
+	my ($stream, $partial) = @_;
+
+	return on_call("SELECT outbox.rebuild_queue('THEIRS', 'theirs', '$stream', lower('$stream'), $partial, true)");
+}
+
+sub publish_elsewhere { return $other->safe_psql('postgres', q{SELECT outbox.enqueue('order', '1', 'e', '{}'); SELECT outbox.flush('60 s')}) }
+
+my $THEIRS = q{SELECT count(*) FROM outbox.queued_message m JOIN outbox.queue q ON q.id = m.queue WHERE q.name = 'theirs'};
+
+publish_elsewhere();
+is(replay_elsewhere('BEFORE', q{subject => 'theirs.>'}), '', 'a whole replay has no note');
+publish_elsewhere();
+sleep 2;    # The time of NATS is known to about a second.
+on_call(q{SELECT outbox.hold_queue('THEIRS', 'theirs', role => 'app', subject => 'theirs.order')});
+rebuild_theirs('BEFORE', 'false');
+reason('critical', 'rebuild_failed', 'its replay began before the hold');
+replay_elsewhere('TYPED', q{aggregate_type => 'order'});
+rebuild_theirs('TYPED', 'false');
+reason('critical', 'rebuild_failed', 'a filter that may leave out');
+is(sql($THEIRS), 0, 'nothing of an unfit replay is stored');
+replay_elsewhere('AFTER', q{subject => 'theirs.>'});
+rebuild_theirs('AFTER', 'false');
+becomes('SELECT bool_and(held_at IS NULL) FROM outbox.queue_rebuild');
+is(sql($THEIRS), 2, 'a replay after the hold is taken');
+
+on_call(q{SELECT outbox.hold_queue('THEIRS', 'theirs')});
+wait_for_query($other, 'postgres', q{SELECT bool_or(action = 'removed') FROM outbox.purge('0')}) or die 'not purged';
+publish_elsewhere();
+like(replay_elsewhere('LATE', q{subject => 'theirs.>'}), qr/lacks the oldest events/, 'the note of a replay after retention');
+rebuild_theirs('LATE', 'false');
+reason('critical', 'rebuild_failed', 'needs partial => true');
+rebuild_theirs('LATE', 'true');
+becomes('SELECT bool_and(held_at IS NULL) FROM outbox.queue_rebuild');
+is(sql($THEIRS), 1, 'which is taken with partial');
+app("SELECT outbox.take('theirs', '" . app(q{SELECT event_id FROM outbox.receive('theirs')}) . "')");
+app(q{SELECT outbox.unsubscribe('THEIRS', 'theirs')});
+$other->stop;
 
 # --- a stream that does not exist
 on_call(step('hold_queue'));

@@ -29,7 +29,41 @@ is($node->safe_psql($db, q{SELECT concat_ws(' ', verdict, reason) FROM outbox.he
 $node->safe_psql($db, 'SELECT outbox.reset_stats()');
 is($node->safe_psql($db, 'SELECT verdict FROM outbox.health()'), 'ok', 'until the counters are reset');
 
-alter_system($node, q{outbox.ack_timeout = '200ms'});
+# A handler in another database passes its message's id on.
+$node->safe_psql($db, 'CREATE DATABASE billing');
+$node->safe_psql('billing', 'CREATE EXTENSION outbox');
+foreach my $case ([ 'a', 'paid', 'published' ], [ 'a', 'invoiced', 'failed' ], [ 'invoice', 'paid', 'failed' ])
+{
+	my ($aggregate_type, $type, $state) = @$case;
+	my $name = "$aggregate_type $type";
+
+	enqueue($node, $db, $name, 'paid', event_id => "md5('$name')::uuid");
+	is_in_the_end($node, $db, $name, 'paid=published', 'an event is published');
+	$node->safe_psql('billing', "SELECT outbox.enqueue('$aggregate_type', '$name', '$type', '{}', event_id => md5('$name')::uuid)");
+	is_in_the_end($node, 'billing', $name, "$type=$state", "its id for $name in another database: $state");
+}
+like(event_row($node, 'billing', 'a invoiced', 'invoiced'), qr/another event has this id: "a paid" at sequence \d+/, 'the dead letter names the other event');
+$node->safe_psql(
+	'billing', q{SELECT outbox.enqueue('a', 'a invoiced', 'again', '{}');
+	SELECT outbox.discard('has a new id', event_id) FROM outbox.dead_letters});
+is_in_the_end($node, 'billing', 'a invoiced', 'invoiced=failed again=published', 'its advice works');
+ok(wait_for_query($node, 'billing', 'SELECT count(*) = 0 FROM outbox.dead_letters'), 'and leaves no dead letter');
+
+# The denial ends the wait for the message, so this takes no ack_timeout.
+my $narrow = OutboxNats->start(
+	user => 'relay', password => 'p',
+	authorization => 'users = [ { user: relay, password: p, permissions: { publish: { deny: "$JS.API.STREAM.MSG.GET.>" } } } ]');
+alter_system($node, "outbox.nats_url = '" . $narrow->url . "'");
+foreach my $name ($db, 'billing')
+{
+	ok(wait_for_query($node, $name, "SELECT server ~ ':@{[ $narrow->port ]}' AND state = 'active' FROM outbox.status() WHERE database = current_database()"), 'another server');
+	enqueue($node, $name, 'unread', $name, event_id => "md5('unread')::uuid");
+	is_in_the_end($node, $name, 'unread', "$name=published", "$name: without the permission to read, the acknowledgement stands");
+}
+$node->safe_psql($db, 'DROP DATABASE billing (FORCE)');
+
+alter_system($node, "outbox.nats_url = '" . $nats->url . "'", q{outbox.ack_timeout = '200ms'});
+ok(wait_for_query($node, $db, "SELECT server ~ ':@{[ $nats->port ]}' AND state = 'active' FROM outbox.status() WHERE database = current_database()"), 'the first server');
 ok(wait_for_query($node, $db, 'SELECT connects > 0 FROM outbox.stat_relays') && wait_relay($node, $db), 'the relay has a short timeout');
 $nats->freeze;
 enqueue($node, $db, 'repeated', 'e1');

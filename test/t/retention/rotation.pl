@@ -98,7 +98,7 @@ ok(purge_everything(), 'in the end nothing is kept');
 # ------------------------------------------------------ a ring that is all in use
 
 $node->safe_psql($db, q{SELECT outbox.pause('held')});
-# Each range gets more pending events than may be carried over.
+# Each range gets more pending events than are worth carrying over.
 foreach my $range (1 .. 9)
 {
 	$node->safe_psql($db, qq{
@@ -115,6 +115,18 @@ is($node->safe_psql($db, q{SELECT count(*) FROM outbox.events WHERE aggregate_ty
 $node->safe_psql($db, q{SELECT outbox.enqueue('free', '1', 'still', '1')});
 ok(wait_for_query($node, $db, q{SELECT count(*) FROM outbox.events WHERE event_type = 'still' AND publish_state = 'published'}, expected => 1),
 	'events go on');
+
+# The current range cannot be closed, and must not grow for ever.
+$node->safe_psql($db, q{SELECT count(outbox.enqueue('free', i::text, 'passing', '1')) FROM generate_series(1, 2000) i});
+ok(wait_for_query($node, $db, q{SELECT bool_and(publish_state = 'published') FROM outbox.events WHERE event_type = 'passing'}), 'many pass');
+ok( wait_until(
+		60,
+		sub {
+			$node->safe_psql($db, q{SELECT FROM outbox.purge(older_than => '0')});
+			return $node->safe_psql($db, q{SELECT count(*) FROM outbox.events WHERE event_type = 'passing'}) == 0;
+		}),
+	'and are removed, though all children were in use');
+is($node->safe_psql($db, q{SELECT count(*) FROM outbox.events WHERE aggregate_type = 'held' AND publish_state = 'pending'}), 90009, 'the others are kept once');
 $node->restart;
 ok(wait_relay($node, $db), 'a relay after a restart');
 $node->safe_psql($db, q{SELECT outbox.resume('held')});

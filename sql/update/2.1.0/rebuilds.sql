@@ -1,0 +1,1 @@
+ALTER TABLE outbox.queue_rebuild ADD partial boolean;
