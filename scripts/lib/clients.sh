@@ -8,6 +8,31 @@ all_clients() { (cd "$ROOT/clients" && dirname -- */tasks); }
 
 is_left_out() { [[ " ${LEFT_OUT[*]} " == *" $1 "* ]]; }
 
+# has_changed CLIENT: whether its guide, or its folder without the tests, differs from the last release in more than the version.
+# OUTBOX_TEST_CHANGED=CLIENT,... says so instead. Without the history, each one has changed.
+has_changed() {
+	local commit changes
+	if [ -n "${OUTBOX_TEST_CHANGED+set}" ]; then
+		[[ ,$OUTBOX_TEST_CHANGED, == *",$1,"* ]]
+		return
+	fi
+	read -r _ commit <"$ROOT/sql/update/RELEASED"
+	! changes=$(git -C "$ROOT" diff -U0 "$commit" -- "clients/$1" "docs/$1.md" ":!clients/$1/"{t,test,tests} 2>/dev/null) ||
+		[ -n "$(lines_without_versions '-' <<<"$changes" | comm -3 - <(lines_without_versions '+' <<<"$changes"))" ]
+}
+
+# lines_without_versions SIGN: prints the lines of a diff that have this sign, sorted, and without their versions.
+lines_without_versions() { sed -nE "/^[$1]{3} /d; s/[0-9]+\.[0-9]+\.[0-9]+//g; s/^[$1]//p" | sort; }
+
+# Copies its input, which has TAP runs. A client that has changed gets its runs of release.list too.
+with_changed_clients() {
+	local client added=
+	for client in $(all_clients); do
+		! has_changed "$client" || added+=$(listed_tap_files release | grep "^$client/" || true)$'\n'
+	done
+	{ grep -vxFf <(sed -n 's/:full$//p' <<<"$added") && say "$added"; } | grep . | sort -u
+}
+
 check_left_out_names() {
 	local name known
 	known="$(all_clients | xargs) npm"

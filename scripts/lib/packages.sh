@@ -219,10 +219,17 @@ unpack_from_debian() {
 		dpkg -x "$download/$3"_*.deb "$WORK/$2" && chmod -R a+rX "$WORK/$2"
 }
 
-# conda_create NAME PACKAGE...: installs packages of conda-forge into $WORK/conda/NAME.
+# conda_create NAME PACKAGE...: provides packages of conda-forge in $WORK/conda/NAME. They are kept for a day.
 conda_create() {
-	quietly env HOME="$WORK/conda" micromamba create -y -r "$WORK/conda/root" -p "$WORK/conda/$1" \
-		-c conda-forge --override-channels "${@:2}"
+	local folder
+	folder=$(cache_folder)/conda/$1-$(cksum <<<"${*:2}" | cut -d ' ' -f 1)
+	mkdir -p "$WORK/conda" "${folder%/*}"
+	if [ -z "$(find "$folder/complete" -mtime 0 2>/dev/null)" ]; then
+		rm -rf "$folder"
+		quietly env HOME="$WORK/conda" micromamba create -y -r "$WORK/conda/root" -p "$folder" \
+			-c conda-forge --override-channels "${@:2}" && touch "$folder/complete" || return
+	fi
+	ln -sfn "$folder" "$WORK/conda/$1"
 }
 
 # find_conda_programs PROGRAM...: puts programs on the PATH that Debian lacks and conda-forge has, each in a package

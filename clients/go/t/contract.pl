@@ -6,6 +6,7 @@ use warnings;
 
 use OutboxContract;
 use OutboxGo;
+use OutboxTest qw(usual_or_full);
 use Test::More;
 
 needs_go();
@@ -13,6 +14,7 @@ needs_contract_servers();
 
 check_contract(
 	clients => [qw(pgx stdlib pq)],
+	drivers => usual_or_full(1, 3),
 	listen_by_option => ['pq'],
 	pooled_clients => [qw(stdlib pq)],
 	batch_lease_seconds => 30,

@@ -7,6 +7,7 @@ use warnings;
 use OutboxContract;
 use OutboxPython;
 use OutboxRelease qw(newest_release);
+use OutboxTest qw(usual_or_full);
 use Test::More;
 
 needs_python();
@@ -19,6 +20,7 @@ my @released_command = ('env', "PYTHONPATH=$ENV{OUTBOX_RELEASES}/$release/client
 
 check_contract(
 	clients => [qw(psycopg psycopg_async asyncpg sqlalchemy sqlalchemy_async django)],
+	drivers => usual_or_full(1, 6),
 	pooled_clients => [qw(psycopg_async asyncpg sqlalchemy sqlalchemy_async django)],
 	joining_clients => [qw(psycopg psycopg_async asyncpg)],
 	batch_lease_seconds => 60,

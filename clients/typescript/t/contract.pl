@@ -8,6 +8,7 @@ use OutboxContract;
 use OutboxNode;
 use OutboxRelease qw(newest_release);
 use OutboxTypescript;
+use OutboxTest qw(usual_or_full);
 use Test::More;
 
 needs_npm();
@@ -18,6 +19,7 @@ my @node = ("$ENV{NEWER_NODE_BIN}/node", '--experimental-strip-types');
 
 check_contract(
 	clients => [qw(pg postgres kysely drizzle typeorm prisma)],
+	drivers => usual_or_full(1, 6),
 	pooled_clients => [qw(postgres kysely drizzle typeorm prisma)],
 	joining_clients => [qw(pg drizzle)],
 	needs_version => '2.0.0',

@@ -14,6 +14,7 @@ use Test::More;
 my $root = checkout();
 
 delete $ENV{OUTBOX_TEST_WITHOUT};
+local $ENV{OUTBOX_TEST_CHANGED} = '';
 
 sub tests_of
 {
@@ -60,7 +61,16 @@ foreach my $name (sort keys %releases_of)
 	my @runs = map { "update/$name.pl:$_" } @{ $releases_of{$name} };
 
 	is_deeply([ grep { m{^update/$name\.pl} } @all ], [ sort @runs ], "$name runs for each release");
-	is_deeply([ grep { $is_usual{$_} } @runs ], [ @runs[ 0, -1 ] ], '... and usually for the newest and the oldest');
+	ok($is_usual{ $runs[0] }, '... and usually for the newest');
+}
+ok($is_usual{$_}, "a usual run has $_") foreach "update/from_release.pl:$releases[-1]", "update/kit_and_sidecar.pl:$kits[-1]";
+
+{
+	local $ENV{OUTBOX_TEST_CHANGED} = 'go';
+	my @rest = tests_of('--rest');
+
+	is_deeply([ grep { m{^go/} } @rest ], [ grep { m{^go/} } @all ], 'a client that has changed gets all its tests');
+	is_deeply([ grep { m{^java/} } @rest ], ['java/contract.pl'], 'and another one only the common suite');
 }
 
 {
