@@ -11,18 +11,17 @@ is_left_out() { [[ " ${LEFT_OUT[*]} " == *" $1 "* ]]; }
 # has_changed CLIENT: whether its guide, or its folder without the tests, differs from the last release in more than the version.
 # OUTBOX_TEST_CHANGED=CLIENT,... says so instead. Without the history, each one has changed.
 has_changed() {
-	local commit changes
+	local released commit changes
 	if [ -n "${OUTBOX_TEST_CHANGED+set}" ]; then
 		[[ ,$OUTBOX_TEST_CHANGED, == *",$1,"* ]]
 		return
 	fi
-	read -r _ commit <"$ROOT/sql/update/RELEASED"
-	! changes=$(git -C "$ROOT" diff -U0 "$commit" -- "clients/$1" "docs/$1.md" ":!clients/$1/"{t,test,tests} 2>/dev/null) ||
-		[ -n "$(lines_without_versions '-' <<<"$changes" | comm -3 - <(lines_without_versions '+' <<<"$changes"))" ]
+	read -r released commit <"$ROOT/sql/update/RELEASED"
+	changes=$(git -C "$ROOT" diff -U0 "$commit" -- {clients,examples}/"$1" "docs/$1.md" ":!clients/$1/"{t,test,tests} 2>/dev/null) ||
+		return 0
+	[ "$(sed -n "/^---/d; s/$released/VERSION/g; s/^-//p" <<<"$changes")" != \
+		"$(sed -n "/^+++/d; s/$(cut -d "'" -f 2 <(grep ^default_version "$ROOT/outbox.control"))/VERSION/g; s/^+//p" <<<"$changes")" ]
 }
-
-# lines_without_versions SIGN: prints the lines of a diff that have this sign, sorted, and without their versions.
-lines_without_versions() { sed -nE "/^[$1]{3} /d; s/[0-9]+\.[0-9]+\.[0-9]+//g; s/^[$1]//p" | sort; }
 
 # Copies its input, which has TAP runs. A client that has changed gets its runs of release.list too.
 with_changed_clients() {

@@ -40,38 +40,37 @@ COMMENT ON FUNCTION outbox.source_ids IS
 
 -- An erasure discards a deletion that is not published yet, and a consumer's copy would keep the row.
 -- All publishing waits for this call, so it gives way to a writer that keeps the aggregate locked.
-CREATE OR REPLACE FUNCTION outbox.source_repeat_deletions(erasure jsonb) RETURNS void
+CREATE OR REPLACE FUNCTION outbox.source_repeat_deletion(erasure jsonb) RETURNS void
 LANGUAGE plpgsql SET lock_timeout = '1s' AS $$
 DECLARE
     d record;
 BEGIN
-    FOR d IN
-        SELECT DISTINCT ON (e.n) e.*, c.insert_event, c.update_event, outbox.erase_key_of(
-            CASE e.payload_kind WHEN 'j' THEN convert_from(e.payload, 'UTF8')::jsonb END, c.aggregate_id || c.row_key) AS key
-        FROM outbox.source_event e
-        JOIN outbox.source_capture c ON (c.aggregate_type, c.delete_event) = (e.aggregate_type, e.event_type)
-        WHERE e.event_id = ANY (ARRAY(SELECT jsonb_array_elements_text(erasure->'ids')::uuid))
-          AND convert_to(e.aggregate_type, 'UTF8') = decode(erasure->>'type', 'hex')
-          AND convert_to(e.aggregate_id, 'UTF8') = decode(erasure->>'id', 'hex')
-          AND c.state ^@ 'enabled' AND e.payload_kind <> 'e' AND NOT erasure->'published' @> to_jsonb(e.event_id)
-          AND (e.n <@ (SELECT range_agg(r.open) FROM outbox.source_receipt r) OR NOT outbox.source_was_read(
-                   (SELECT r FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1), e.n, e.xid))
-        ORDER BY e.n, c.id
-    LOOP
-        PERFORM outbox.source_ids(erasure || '{"lock": true}');
-        -- The row may be back.
-        CONTINUE WHEN EXISTS (
-            SELECT FROM outbox.source_ids(erasure) i JOIN outbox.source_event w ON w.event_id = i
-            WHERE w.n > d.n AND w.event_type IN (d.insert_event, d.update_event)
-              AND CASE w.payload_kind WHEN 'j' THEN convert_from(w.payload, 'UTF8')::jsonb @> d.key ELSE true END);
-        PERFORM outbox.enqueue(d.aggregate_type, d.aggregate_id, d.event_type, d.key, '{"outbox-key-only": "true"}',
-                               occurred_at => coalesce(d.occurred_at, d.created_at));
-    END LOOP;
+    SELECT e.*, ARRAY[c.insert_event, c.update_event, c.delete_event] AS captured_types, key INTO d
+    FROM outbox.source_event e
+    JOIN outbox.source_capture c ON (c.aggregate_type, c.delete_event) = (e.aggregate_type, e.event_type),
+    outbox.erase_key_of(CASE e.payload_kind WHEN 'j' THEN convert_from(e.payload, 'UTF8')::jsonb END, c.aggregate_id) key
+    WHERE e.event_id = ANY (ARRAY(SELECT jsonb_array_elements_text(erasure->'ids')::uuid))
+      AND convert_to(e.aggregate_type, 'UTF8') = decode(erasure->>'type', 'hex')
+      AND convert_to(e.aggregate_id, 'UTF8') = decode(erasure->>'id', 'hex')
+      AND c.state ^@ 'enabled' AND c.row_key <@ c.aggregate_id AND key IS NOT NULL
+      AND NOT erasure->'published' @> to_jsonb(e.event_id)
+      AND (e.n <@ (SELECT range_agg(r.open) FROM outbox.source_receipt r) OR NOT outbox.source_was_read(
+               (SELECT r FROM outbox.source_receipt r ORDER BY r.id DESC LIMIT 1), e.n, e.xid))
+    ORDER BY e.n DESC LIMIT 1;
+    IF NOT FOUND THEN
+        RETURN;
+    END IF;
+    PERFORM outbox.source_ids(erasure || '{"lock": true}');
+    -- The row may be back.
+    PERFORM outbox.enqueue(d.aggregate_type, d.aggregate_id, d.event_type, d.key, '{"outbox-key-only": "true"}',
+                           occurred_at => coalesce(d.occurred_at, d.created_at))
+    WHERE NOT EXISTS (SELECT FROM outbox.source_ids(erasure) i JOIN outbox.source_event w ON w.event_id = i
+                      WHERE w.n > d.n AND w.event_type = ANY (d.captured_types));
 EXCEPTION WHEN lock_not_available THEN
     RETURN;
 END $$;
-COMMENT ON FUNCTION outbox.source_repeat_deletions IS
-'part of outbox.source_read(): enqueues the captured deletions among the given events again, with only their key';
+COMMENT ON FUNCTION outbox.source_repeat_deletion IS
+'part of outbox.source_read(): enqueues an unpublished deletion among the given events again, with only its key';
 
 CREATE OR REPLACE FUNCTION outbox.source_erase(erasure jsonb) RETURNS void LANGUAGE sql AS $$
     WITH emptied AS (

@@ -43,7 +43,7 @@ END $$;
 COMMENT ON FUNCTION outbox.source_capture_send_deleted IS 'enqueues the event of a deleted row';
 
 -- A partition has its own trigger for TRUNCATE, which it keeps when it is detached. And pg_restore -j can create a
--- table's triggers before it has filled the partitions, whose rows have had their events.
+-- table's triggers before it truncates and fills a partition that it has created. Those rows have had their events.
 CREATE OR REPLACE FUNCTION outbox.source_capture_is_idle(relid regclass, trigger_name name)
 RETURNS boolean LANGUAGE plpgsql STABLE AS $$
 BEGIN
@@ -51,7 +51,8 @@ BEGIN
         RETURN NOT EXISTS (SELECT FROM pg_trigger own JOIN pg_trigger t USING (tgrelid, tgfoid)
                            WHERE own.tgrelid = relid AND own.tgname = trigger_name AND t.tgparentid <> 0);
     END IF;
-    RETURN pg_partition_root(relid) <> relid AND current_setting('application_name') = 'pg_restore';
+    RETURN pg_partition_root(relid) <> relid AND current_setting('application_name') = 'pg_restore'
+       AND (SELECT c.xmin = pg_current_xact_id()::xid FROM pg_class c WHERE c.oid = relid);
 END $$;
 COMMENT ON FUNCTION outbox.source_capture_is_idle IS 'whether a trigger of a partition has nothing to report';
 
@@ -61,7 +62,11 @@ COMMENT ON FUNCTION outbox.source_capture_is_idle IS 'whether a trigger of a par
 CREATE OR REPLACE FUNCTION outbox.source_capture_misfit(target regclass, row_key text[], columns text[])
 RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
-    IF outbox.key_is_outgrown(target, row_key) THEN
+    -- An answer from an old snapshot would outlast its transaction.
+    IF EXISTS (SELECT FROM pg_index i WHERE i.indrelid = target AND i.indisunique AND pg_get_indexdef(i.indexrelid) IS NULL) THEN
+        RAISE serialization_failure USING MESSAGE = format('a key of table %s was dropped after this transaction began', target),
+            HINT = 'Retry the transaction.';
+    ELSIF outbox.key_is_outgrown(target, row_key) THEN
         RETURN 'the key that identified a row was dropped or widened';
     END IF;
     RETURN (SELECT format('triggers do not get the value of the virtual column "%s"', min(a.attname::text))

@@ -350,9 +350,10 @@ DECLARE
 BEGIN
     -- A partition may have the trigger from an ancestor.
     IF outbox_table <> %1$L THEN
-        -- pg_restore -j can create that trigger before it has filled the partitions.
+        -- pg_restore -j can create that trigger before it truncates and fills a partition that it has created.
         IF current_setting('row_security') = 'off' AND current_setting('application_name') = 'pg_restore'
-           AND pg_partition_root(TG_RELID) <> TG_RELID THEN
+           AND pg_partition_root(TG_RELID) <> TG_RELID
+           AND (SELECT c.xmin = pg_current_xact_id()::xid FROM pg_class c WHERE c.oid = TG_RELID) THEN
             RETURN NULL;
         END IF;
         outbox_table := coalesce((SELECT a.relid FROM pg_partition_ancestors(TG_RELID) a
@@ -766,6 +767,61 @@ COMMENT ON COLUMN outbox.blocked_aggregates.reason IS
 COMMENT ON COLUMN outbox.blocked_aggregates.age IS 'the time since that event was enqueued';
 COMMENT ON COLUMN outbox.blocked_aggregates.depth IS 'the number of later events of the aggregate';
 COMMENT ON COLUMN outbox.blocked_aggregates.error_code IS 'the error code of JetStream, or 0 if the error has none';
+CREATE OR REPLACE FUNCTION outbox.redrive(
+    event_id uuid DEFAULT NULL, aggregate_type text DEFAULT NULL, aggregate_id text DEFAULT NULL, event_type text DEFAULT NULL,
+    error_code integer DEFAULT NULL, failed_after timestamptz DEFAULT NULL, failed_before timestamptz DEFAULT NULL,
+    max_events bigint DEFAULT NULL)
+RETURNS bigint LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    parked bigint[];
+    positions bigint[];
+    redriven bigint;
+BEGIN
+    PERFORM outbox.require_lease();
+    positions := ARRAY(SELECT outbox.chosen_dead_letters(event_id, aggregate_type, aggregate_id, event_type, error_code, failed_after, failed_before, max_events));
+    IF positions = '{}' THEN
+        RETURN 0;
+    END IF;
+    PERFORM outbox.refuse_overtaken(positions) WHERE event_id IS NULL;
+    IF EXISTS (SELECT FROM outbox.delivery d WHERE d.position = ANY (positions) AND d.last_error ~ 'another event has this id') THEN
+        RAISE unique_violation USING MESSAGE = 'cannot redrive an event whose id belongs to another event',
+            DETAIL = 'Consumers would drop it as a duplicate.',
+            HINT = 'Enqueue such events again with new ids. Then run SELECT outbox.discard(''has a new id'', event_id) '
+                   'FROM outbox.dead_letters WHERE last_error ~ ''another event has this id'';';
+    END IF;
+    parked := ARRAY(SELECT DISTINCT d.agg_hash FROM outbox.delivery d WHERE d.position = ANY (positions) AND d.state = 'p');
+    -- A parked aggregate comes back as a whole. All rows are locked in one order, or two calls at once might deadlock.
+    SELECT array_agg(pos) INTO positions
+    FROM (SELECT d.position AS pos FROM outbox.delivery d
+          WHERE d.state IN ('f', 'b', 'p') AND (d.position = ANY (positions) OR d.state = 'p' AND d.agg_hash = ANY (parked))
+          ORDER BY d.position FOR UPDATE) locked;
+    -- outbox.unbridge() withholds all unfinished events, but only an aggregate's first one is a blocking dead letter.
+    UPDATE outbox.log l SET refusal = NULL FROM outbox.log head
+    WHERE head.position = ANY (positions) AND head.refusal ^@ 'the bridge was removed'
+      AND l.agg_key = ANY (outbox.aggregate_keys(head.aggregate_type, head.aggregate_id, head.position))
+      AND l.position > head.position AND l.refusal = head.refusal
+      AND EXISTS (SELECT FROM outbox.delivery d WHERE d.position = head.position AND d.state = 'b');
+    -- The operator overrules the bridge, except for a malformed event, of which the log has only a part.
+    UPDATE outbox.log l SET refusal = NULL
+    WHERE l.position = ANY (positions) AND NOT l.refusal ^@ 'malformed ' AND l.refusal <> 'erased';
+    WITH changed AS (
+        UPDATE outbox.delivery d
+        SET state = 'r', attempts = 0, next_attempt_at = pg_catalog.clock_timestamp(), failed_at = NULL
+        WHERE d.position = ANY (positions)
+        RETURNING d.position AS pos, d.agg_hash AS agg
+    ), asked AS (
+        INSERT INTO outbox.request (kind, agg_hash, position)
+        SELECT 'r', agg, pos FROM changed WHERE agg <> ALL (parked)
+        UNION ALL
+        SELECT 'p', agg, min(pos) FROM changed WHERE agg = ANY (parked) GROUP BY agg
+    )
+    SELECT count(*) INTO redriven FROM changed;
+    IF redriven > 0 THEN
+        PERFORM outbox.tell_relays();
+    END IF;
+    RETURN redriven;
+END $$;
 INSERT INTO outbox.privileges VALUES ('public', 'SELECT', 'request_id_seq', NULL, '1.2.0');
 INSERT INTO outbox.privileges SELECT 'monitor', 'SELECT', unnest('{dead_letters, discarded_events, blocked_aggregates}'::name[]);
 INSERT INTO outbox.privileges SELECT 'operator', 'EXECUTE', unnest('{redrive, discard}'::name[]);
@@ -824,47 +880,54 @@ COMMENT ON COLUMN outbox.routes.stream_config IS
 'fields that replace those of outbox.stream_config when a stream is created';
 COMMENT ON COLUMN outbox.routes.routed_by IS 'who called outbox.route()';
 COMMENT ON COLUMN outbox.routes.routed_at IS 'when the route was made or last changed';
+CREATE FUNCTION outbox.filter_rules_out(filter text, subject_template text, aggregate_type text) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (
+        SELECT FROM replace(coalesce($2, current_setting('outbox.subject_template', true)), '{aggregate_type}',
+                            outbox.percent_encoded($3, true)) template,
+             unnest(string_to_array($1, '.'), string_to_array(substring(template FROM '^([^{]*)[.]'), '.')) t (wanted, token)
+        WHERE t.wanted NOT IN ('*', '>', t.token) AND t.token IS NOT NULL)
+$$;
+COMMENT ON FUNCTION outbox.filter_rules_out IS 'whether a filter differs from the tokens with which all subjects of a type begin';
 CREATE FUNCTION outbox.check_route_change(aggregate_type text, old_streams text[], old_template text) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
 DECLARE
     unrouted text[] := ARRAY[current_setting('outbox.stream', true)];
     new_streams text[] := coalesce((SELECT r.streams FROM outbox.routes r WHERE r.aggregate_type = aggregate_type), unrouted);
-    -- The tokens with which all old subjects of the type begin.
-    known_tokens text[] := string_to_array(substring(replace(
-        coalesce(old_template, current_setting('outbox.subject_template', true)), '{aggregate_type}',
-        outbox.percent_encoded(aggregate_type, true)) FROM '^([^{]*)[.]'), '.');
+    new_template text := (SELECT r.subject_template FROM outbox.routing r WHERE r.aggregate_type = aggregate_type);
     behind text;
     problem text;
     cause text;
 BEGIN
     old_streams := coalesce(old_streams, unrouted);
-    IF old_streams = new_streams THEN
-        RETURN;
-    END IF;
     -- Only a subscription that is connected knows that nothing waits for it.
     SELECT string_agg(s.stream || '/' || s.durable, ', ' ORDER BY s.stream, s.durable) INTO behind
     FROM outbox.subscription s LEFT JOIN outbox.subscription_states() w ON w.id = s.id
     WHERE s.stream = ANY (old_streams) AND (
-        s.ordered AND ((NOT s.paused AND w.state = 'active' AND w.pending = 0 AND w.held = 0) IS NOT TRUE
-                       OR EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = s.id))
-        -- One that has caught up is cut off from the new streams, unless a token of its filter rules the type out.
-        OR NOT new_streams <@ ARRAY(SELECT o.stream::text COLLATE "default" FROM outbox.subscription o WHERE o.durable = s.durable)
-           AND NOT EXISTS (SELECT FROM unnest(string_to_array(s.subject, '.'), known_tokens) t (wanted, token)
-                           WHERE t.wanted NOT IN ('*', '>', t.token) AND t.token IS NOT NULL));
+        s.ordered AND old_streams <> new_streams AND (
+            (NOT s.paused AND w.state = 'active' AND w.pending = 0 AND w.held = 0) IS NOT TRUE
+            OR EXISTS (SELECT FROM outbox.parked_message p WHERE p.subscription = s.id))
+        -- One that has caught up can still be cut off, by a new stream or by new subjects.
+        OR NOT outbox.filter_rules_out(s.subject, old_template, aggregate_type)
+           AND (old_streams <> new_streams OR old_template IS DISTINCT FROM new_template)
+           AND NOT new_streams <@ ARRAY(
+               SELECT o.stream::text COLLATE "default" FROM outbox.subscription o
+               WHERE o.durable = s.durable AND NOT outbox.filter_rules_out(o.subject, new_template, aggregate_type)));
     IF behind IS NULL THEN
         RETURN;
     END IF;
     problem := format('events of type "%s" may be missed, or handled out of order', aggregate_type);
-    cause := format('Aggregates move to other streams, but these subscriptions read them from the old one: %s.', behind);
+    cause := format('Aggregates move to other streams or subjects, but these subscriptions read the old ones: %s.', behind);
     -- A migration may route a new type before its subscriptions have ever connected.
     IF NOT EXISTS (SELECT FROM outbox.pauses p
                    WHERE p.subject IS NULL AND coalesce(p.aggregate_type, aggregate_type) = aggregate_type)
         AND EXISTS (SELECT FROM outbox.log l WHERE l.aggregate_type = aggregate_type)
     THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = problem, DETAIL = cause,
-            HINT = format('Run SELECT outbox.pause(%1$L); wait until they have caught up, repeat this call, subscribe to the new '
-                          'streams, and run SELECT outbox.resume(%1$L); See docs/streams.md, "Changing a route".', aggregate_type);
+            HINT = format('Run SELECT outbox.pause(%1$L); and wait until they have caught up. Repeat this call, and subscribe '
+                          'to the new streams. A queue needs another name for that, or outbox.unsubscribe() first. '
+                          'Then run SELECT outbox.resume(%1$L); See docs/streams.md, "Changing a route".', aggregate_type);
     END IF;
     RAISE WARNING USING MESSAGE = problem, DETAIL = cause,
         HINT = 'If the type has had events, keep it paused until they have caught up, and subscribe to the new streams. '
@@ -1033,19 +1096,24 @@ CALL outbox.declare_reason('clock_jumped', 'warning', found_by => 'outbox.clock_
 
 -- ---- sql/install/retention/ranges.sql
 
-CREATE FUNCTION outbox.range_is_worth_copying(child integer, kept bigint) RETURNS boolean
+CREATE FUNCTION outbox.range_is_worth_copying(child integer, kept bigint, kept_payloads bigint) RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    freed bigint := (outbox.range_figures(child)).events - kept;
+    row_bytes CONSTANT integer := 200;
+    copied bigint := kept * row_bytes + kept_payloads;
     current integer := (SELECT r.child FROM outbox.ring r WHERE r.closed_at IS NULL AND r.child <> $1);
-    published bigint;
+    total bigint;
+    waiting bigint;
 BEGIN
+    EXECUTE format('SELECT sum($1 + octet_length(payload)) FROM outbox.log_%s', child) INTO total USING row_bytes;
     IF (SELECT count(*) FROM outbox.ring) = 8 AND current IS NOT NULL THEN
-        EXECUTE format('SELECT sum(coalesce(bit_count(bits), hi - lo + 1)) FROM outbox.ledger_%s', current) INTO published;
+        EXECUTE format('SELECT avg($1 + octet_length(payload))
+                               * (SELECT sum(coalesce(bit_count(bits), hi - lo + 1)) FROM outbox.ledger_%1$s)
+                        FROM outbox.log_%1$s', current) INTO waiting USING row_bytes;
     END IF;
-    RETURN 9 * (freed + coalesce(published, 0)) >= kept;
+    RETURN 9 * (total - copied + coalesce(waiting, 0)) >= copied;
 END $$;
-COMMENT ON FUNCTION outbox.range_is_worth_copying IS 'whether a copy of so many events of a range frees one for every nine';
+COMMENT ON FUNCTION outbox.range_is_worth_copying IS 'whether a copy of these events of a range frees one byte for every nine';
 CREATE OR REPLACE FUNCTION outbox.range_survey(
     child integer, before timestamptz, dead_before timestamptz, max_kept integer, as_if_closed boolean DEFAULT false,
     OUT newest timestamptz, OUT kept bigint, OUT reason text)
@@ -1083,7 +1151,7 @@ BEGIN
         kept := coalesce(cardinality(positions), 0);
         EXECUTE format('SELECT sum(octet_length(payload)) FROM outbox.log_%s WHERE position = ANY ($1)', child) INTO size USING positions;
         IF kept >= max_kept
-           OR (CASE WHEN kept >= 10000 OR size > 67108864 THEN NOT outbox.range_is_worth_copying(child, kept) END) THEN
+           OR (CASE WHEN kept >= 10000 OR size > 67108864 THEN NOT outbox.range_is_worth_copying(child, kept, size) END) THEN
             reason := format('too much of it must be kept: %s events that are pending, blocked or dead letters', CASE WHEN kept >= max_kept THEN kept || ' or more' ELSE kept::text END);
         END IF;
     END IF;
@@ -1538,6 +1606,8 @@ BEGIN
           UNION ALL
           SELECT k FROM unnest('{columns, except_columns, projection}'::text[]) k
           WHERE former.definition ? k AND NOT given ?| '{columns, except_columns, projection}'
+            AND (k <> 'except_columns' OR EXISTS (
+                SELECT FROM pg_attribute a WHERE a.attrelid = former.target AND former.definition -> k ? a.attname))
           UNION ALL
           SELECT 'condition' WHERE NOT given ? 'condition' AND EXISTS (
               SELECT FROM outbox.capture_code(former.target, former.id, former.definition) c WHERE c.use = 'condition')
@@ -2257,23 +2327,26 @@ DECLARE
     key_columns text[] := ARRAY(SELECT jsonb_array_elements_text(rule.definition -> 'key_columns'));
 BEGIN
     RETURN QUERY
-    WITH reads AS MATERIALIZED (SELECT * FROM outbox.capture_reads(rule.target, rule.id, rule.definition)),
-    -- A partition may have the triggers of its parent, and TimescaleDB copies the row triggers to each chunk.
-    captured AS NOT MATERIALIZED (SELECT t.tgrelid FROM pg_trigger t WHERE t.tgfoid = 'outbox.capture_row'::regproc)
+    WITH reads AS MATERIALIZED (SELECT * FROM outbox.capture_reads(rule.target, rule.id, rule.definition))
     SELECT format('another table is now called %s, and makes no events', t),
-           format('Call outbox.capture() for it, and run SELECT outbox.uncapture(%L, %L); If it is unrelated, call '
-                  'outbox.capture() again for %1$s, with the arguments that outbox.captures shows.',
-                  rule.target, rule.name)
+           format('Note the arguments that outbox.captures shows. If the application goes on writing to %1$s, call '
+                  'outbox.capture() with them for that table again. If %3$s replaces it, run '
+                  'SELECT outbox.uncapture(%1$L, %2$L); and call outbox.capture() with them for %3$s.',
+                  rule.target, rule.name, t)
     FROM outbox.name_takers(rule.target, rule.definition) t
-    WHERE NOT EXISTS (SELECT FROM captured c WHERE c.tgrelid = t OFFSET 0)
+    WHERE NOT EXISTS (SELECT FROM outbox.rules r
+                      WHERE r.kind = 'capture' AND r.name = rule.name AND r.target = coalesce(pg_partition_root(t), t))
     UNION ALL
     SELECT format('its child table %s makes no events', i.inhrelid::regclass),
-           'Call outbox.capture() for the child too. If its rows are to make no events, give condition => ''false''.'
+           'Call outbox.capture() for the child too, with the arguments that outbox.captures shows for its parent. '
+           'If its rows are to make no events, add condition => ''false''.'
     FROM pg_inherits i
     WHERE i.inhparent = rule.target
       AND (SELECT c.relkind = 'r' AND NOT c.relispartition AND c.relpersistence <> 't'
            FROM pg_class c WHERE c.oid = i.inhrelid)
-      AND NOT EXISTS (SELECT FROM captured c WHERE c.tgrelid = i.inhrelid OFFSET 0)
+      -- TimescaleDB copies the row triggers to each chunk.
+      AND NOT EXISTS (SELECT FROM pg_trigger g
+                      WHERE g.tgrelid = i.inhrelid AND g.tgfoid = 'outbox.capture_row'::regproc OFFSET 0)
     UNION ALL
     SELECT DISTINCT format('it has followed a renamed column, and another one is now called "%s"', a.attname),
            concat(CASE WHEN rule.definition ? 'projection' THEN 'Create the projection again. ' END,
@@ -2369,9 +2442,11 @@ DECLARE
     replaced text[] := '{}';
     is_restore boolean := outbox.is_restore();
 BEGIN
-    -- The first three tear a database down. pg_restore --clean, uncapture() and unadopt() send DROP TRIGGER.
+    -- The first three tear a database down. A restore under any name, uncapture() and unadopt() send DROP TRIGGER.
     IF TG_TAG IN ('DROP SCHEMA', 'DROP OWNED', 'DROP EXTENSION')
-       OR TG_TAG = 'DROP TRIGGER' AND (is_restore OR current_setting('outbox_drop.is_meant', true) = 'on')
+       OR TG_TAG = 'DROP TRIGGER' AND (
+           NOT current_setting('check_function_bodies')::boolean AND NOT current_setting('row_security')::boolean
+           OR current_setting('outbox_drop.is_meant', true) = 'on')
        OR TG_TAG IN ('DROP TABLE', 'DROP TRIGGER') AND current_setting('outbox.allow_reset', true) = 'on' THEN
         RETURN;
     END IF;
@@ -2941,7 +3016,11 @@ CALL outbox.declare_reason('queue_full', 'warning', found_by => 'outbox.queue_fi
 
 CREATE OR REPLACE FUNCTION outbox.replay_covers(live outbox.subscription, subject text, aggregate_type text) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT ($2 IS NULL OR $2 = $1.subject OR $2 LIKE '%>' AND $1.subject ^@ rtrim($2, '>')
+    SELECT ($2 IS NULL OR NOT EXISTS (
+                SELECT FROM string_to_array($2, '.') filter,
+                     unnest(filter, string_to_array(coalesce(nullif($1.subject, ''), '>'), '.')) WITH ORDINALITY t (has, needs, n)
+                WHERE (n <= cardinality(filter) OR $2 NOT LIKE '%>')
+                  AND (has = needs COLLATE "C" OR has IN ('*', '>') AND needs <> '>') IS NOT TRUE)
             OR $1.subject IN ('', '>') AND $2 ~ '^[^.]*[.]>$' AND NOT EXISTS (
                 SELECT FROM outbox.routing r
                 WHERE (r.subject_template ^@ rtrim($2, '>') COLLATE "default")
@@ -3078,15 +3157,18 @@ BEGIN
         THEN 'began before the hold, so events in between would be missing'
         WHEN scope.is_narrow OR EXISTS (
             SELECT FROM outbox.subscription s JOIN outbox.queue q ON q.name = s.durable
-            WHERE q.id = queue AND s.inbox IS NULL AND NOT outbox.replay_covers(s, scope.subject, scope.aggregate_type))
-        THEN 'has an end, or a filter that may leave out events of the queue'
+            WHERE q.id = queue AND s.inbox IS NULL AND NOT outbox.replay_covers(
+                s, scope.subject, CASE WHEN (scope.own_stream = coalesce(s.route, s.stream) COLLATE "C") IS NOT TRUE
+                                       THEN scope.aggregate_type END))
+        THEN 'has an end, or a filter that may leave out events of the queue; filter it by the queue''s subject'
         WHEN scope.lacks_oldest AND rebuild.partial IS NOT TRUE
         THEN 'lacks the oldest events, which needs partial => true' END)
     INTO flaw
     FROM (SELECT m.headers->>'x-replay-batch-id', m.headers->>'x-replay-scope',
                  min(m.published_at - (m.headers->>'x-replay-age')::bigint * interval '1 ms')
           FROM unnest(messages) m GROUP BY 1, 2) b (batch_id, scope, began),
-         jsonb_to_record(b.scope::jsonb) scope (subject text, aggregate_type text, is_narrow boolean, lacks_oldest boolean)
+         jsonb_to_record(b.scope::jsonb) scope (
+             subject text, aggregate_type text, own_stream text, is_narrow boolean, lacks_oldest boolean)
     WHERE NOT EXISTS (SELECT FROM outbox.replays r WHERE r.batch_id::text = b.batch_id);
     IF flaw IS NOT NULL AND rebuild.failure IS NULL THEN
         UPDATE outbox.queue_rebuild r SET failure = 'its replay ' || flaw WHERE r.queue = queue;
@@ -3135,6 +3217,8 @@ CREATE FUNCTION outbox.replay_scope(batch_id uuid) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_strip_nulls(jsonb_build_object(
         'subject', j.subject, 'aggregate_type', j.aggregate_type,
+        'own_stream', (SELECT r.stream FROM outbox.routing r GROUP BY r.stream
+                       HAVING bool_and(r.aggregate_type = j.aggregate_type COLLATE "C")),
         'is_narrow', nullif(j.has_end OR num_nonnulls(j.aggregate_id, j.event_type) > 0, false),
         'lacks_oldest', nullif(
             greatest(j.takeover_from_time, j.from_time) > '-infinity' OR j.from_position > 1
@@ -3305,60 +3389,57 @@ CALL outbox.copy_comments('outbox.queued_message', 'outbox.queued_bare');
 
 CREATE FUNCTION outbox.erase_key_of(payload jsonb, key_columns text[]) RETURNS jsonb
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT coalesce(jsonb_object_agg(c, payload -> c), '{}') FROM unnest(key_columns) c WHERE payload -> c IS NOT NULL
+    SELECT jsonb_object_agg(c, payload -> c) FROM unnest(key_columns) c HAVING bool_and(payload -> c IS NOT NULL)
 $$;
-COMMENT ON FUNCTION outbox.erase_key_of IS 'part of outbox.erase(): the members of a captured row that form its key';
-CREATE FUNCTION outbox.erase_deletions(step jsonb)
-RETURNS TABLE ("position" bigint, event_type text, subject text, occurred_at timestamptz, dataschema text,
-               aggregate_version bigint, key_only jsonb)
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
-DECLARE
-    c record;
-BEGIN
-    FOR c IN SELECT DISTINCT ON (t.delete_event) t.*, t.aggregate_id || ARRAY(
-                 SELECT a.attname::text
-                 FROM pg_constraint k JOIN pg_attribute a ON a.attrelid = k.conrelid AND a.attnum = ANY (k.conkey)
-                 WHERE k.conrelid = t.captured AND k.contype = 'p') AS key_columns
-             FROM outbox.captures t
-             WHERE t.aggregate_type = step->>'type' AND t.delete_event IS NOT NULL AND t.state ^@ 'enabled'
-             ORDER BY t.delete_event, t.id
-    LOOP
-        RETURN QUERY
-            WITH known AS MATERIALIZED (
-                SELECT * FROM outbox.erase_events(jsonb_set(step, '{position}', to_jsonb(outbox.last_position()))))
-            SELECT d.position, d.event_type, d.subject, v.occurred_at, v.dataschema, v.aggregate_version,
-                   CASE WHEN c.old_values THEN jsonb_build_object('old', k.key, 'new', NULL) ELSE k.key END
-            FROM known d
-            CROSS JOIN LATERAL (SELECT * FROM outbox.events e WHERE e.position = d.position OFFSET 0) v,
-            outbox.erase_key_of(CASE WHEN c.old_values THEN v.payload->'old' ELSE v.payload END, c.key_columns) k (key)
-            WHERE d.event_type = c.delete_event AND d.has_data AND d.position <= (step->>'position')::bigint
-              AND v.publish_state <> 'published'
-              -- The row may be back.
-              AND NOT EXISTS (
-                  SELECT FROM known w,
-                      LATERAL (SELECT e.payload FROM outbox.events e WHERE e.position = w.position OFFSET 0) l
-                  WHERE w.position > d.position AND w.event_type IN (c.insert_event, c.update_event)
-                    AND (CASE WHEN c.old_values THEN l.payload->'new' ELSE l.payload END @> k.key) IS NOT FALSE);
-    END LOOP;
-END $$;
-COMMENT ON FUNCTION outbox.erase_deletions IS 'part of outbox.erase(): the captured deletions that it keeps from consumers';
-CREATE FUNCTION outbox.erase_repeat_deletions(step jsonb) RETURNS void
+COMMENT ON FUNCTION outbox.erase_key_of IS 'part of outbox.erase(): these members of a captured row; null if it lacks one';
+CREATE FUNCTION outbox.erase_deletion(step jsonb, ignored uuid)
+RETURNS TABLE ("position" bigint, event_type text, payload jsonb, headers jsonb, subject text, occurred_at timestamptz,
+               dataschema text, aggregate_version bigint)
+LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+    WITH c AS MATERIALIZED (
+        SELECT * FROM outbox.captures t
+        WHERE t.aggregate_type = $1->>'type' AND t.delete_event IS NOT NULL AND t.projection IS NULL
+          AND t.state ^@ 'enabled' AND outbox.key_is_outgrown(t.captured, t.aggregate_id) IS NOT TRUE)
+    SELECT e.position, e.event_type, CASE WHEN c.old_values THEN jsonb_build_object('old', key, 'new', NULL) ELSE key END,
+           coalesce((SELECT jsonb_object_agg(h.key, e.headers -> h.key) FROM jsonb_each_text(c.header_columns) h
+                     WHERE h.value = ANY (c.aggregate_id)), '{}') || '{"outbox-key-only": "true"}',
+           e.subject, e.occurred_at, e.dataschema, e.aggregate_version
+    FROM c,
+         LATERAL (SELECT * FROM outbox.erase_events(jsonb_set($1, '{position}', to_jsonb(outbox.last_position()))) v
+                  WHERE v.event_type IN (c.insert_event, c.update_event, c.delete_event) AND v.event_id IS DISTINCT FROM $2
+                  ORDER BY v.position DESC LIMIT 1) latest,
+         LATERAL (SELECT * FROM outbox.events v WHERE v.position = latest.position OFFSET 0) e,
+         outbox.erase_key_of(CASE WHEN c.old_values THEN e.payload->'old' ELSE e.payload END, c.aggregate_id) key
+    WHERE e.event_type = c.delete_event AND e.position <= ($1->>'position')::bigint AND key IS NOT NULL
+      AND e.publish_state <> 'published'
+      AND NOT EXISTS (SELECT FROM outbox.delivery d WHERE d.position = e.position AND d.discard_reason <> 'erased')
+    ORDER BY e.position DESC LIMIT 1
+$$;
+COMMENT ON FUNCTION outbox.erase_deletion IS
+'part of outbox.erase(): the aggregate''s last captured event as it is to be repeated, if that is an unpublished deletion';
+CREATE FUNCTION outbox.erase_repeat_deletion(INOUT step jsonb)
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    repeated bigint;
+    d record;
+    repetition uuid;
 BEGIN
-    SELECT count(outbox.enqueue(
-        step->>'type', step->>'id', d.event_type, d.key_only, '{"outbox-key-only": "true"}', d.subject,
-        occurred_at => d.occurred_at, dataschema => d.dataschema, aggregate_version => d.aggregate_version))
-    INTO repeated
-    FROM (SELECT * FROM outbox.erase_deletions(step) x ORDER BY x.position) d;
-    -- The aggregate is locked only now. outbox.erase_commit() tries again.
-    IF repeated > 0 AND repeated <> (SELECT count(*) FROM outbox.erase_deletions(step)) THEN
-        RAISE lock_not_available USING MESSAGE = 'the aggregate has changed during its erasure',
-            HINT = 'Call outbox.erase() again.';
+    SELECT * INTO d FROM outbox.erase_deletion(step, repetition);
+    IF NOT FOUND THEN
+        RETURN;
     END IF;
+    BEGIN
+        repetition := outbox.enqueue(step->>'type', step->>'id', d.event_type, d.payload, d.headers, d.subject,
+            occurred_at => d.occurred_at, dataschema => d.dataschema, aggregate_version => d.aggregate_version);
+        -- The aggregate is locked only now, and the row may be back.
+        IF NOT EXISTS (SELECT FROM outbox.erase_deletion(step, repetition)) THEN
+            RAISE lock_not_available;
+        END IF;
+    EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
+        step := jsonb_set(step, '{position}', to_jsonb(d.position - 1));
+    END;
 END $$;
-COMMENT ON FUNCTION outbox.erase_repeat_deletions IS 'part of outbox.erase(): enqueues those deletions again';
+COMMENT ON FUNCTION outbox.erase_repeat_deletion IS
+'part of outbox.erase(): enqueues that deletion again, and returns the step whose data can be erased';
 
 -- ---- sql/install/erase/database.sql
 
@@ -3368,8 +3449,7 @@ BEGIN
     PERFORM set_config('synchronous_commit', replace(step->>'commit', 'off', 'local'), true);
     PERFORM outbox.erase_record(step);
     IF step ? 'data' THEN
-        PERFORM outbox.erase_repeat_deletions(step);
-        RETURN outbox.erase_data(step);
+        RETURN outbox.erase_data(outbox.erase_repeat_deletion(step));
     END IF;
     -- The source may not have the ids of an earlier call yet.
     UPDATE outbox.erasures e

@@ -32,6 +32,20 @@ can_show_rows(const RowSecurityPolicy *policy, CmdType command)
 	return false;
 }
 
+/* The query may read the table through a view, to whose owner other policies apply. The hook is not told that. */
+static bool
+has_view_with_policy(Relation table)
+{
+	return outbox_rule_query(psprintf("SELECT 'yes' FROM pg_depend d JOIN pg_rewrite r ON r.oid = d.objid JOIN pg_class v ON v.oid = r.ev_class"
+									  " JOIN pg_policy p ON p.polrelid = d.refobjid, unnest(p.polroles) role"
+									  " WHERE d.classid = 'pg_rewrite'::regclass AND d.refclassid = 'pg_class'::regclass AND d.refobjid = '%u'"
+									  " AND p.polpermissive AND role <> 0 AND pg_has_role(v.relowner, role, 'USAGE')"
+									  " AND NOT (SELECT o.rolsuper OR o.rolbypassrls FROM pg_roles o WHERE o.oid = v.relowner)"
+									  " AND has_table_privilege('%u'::oid, v.oid, 'SELECT') LIMIT 1",
+									  RelationGetRelid(table), GetUserId()),
+							 0, NULL) != NULL;
+}
+
 /* PostgreSQL calls this for further policies whenever it applies a table's own to a query. */
 static List *
 refuse_hidden_table(CmdType command, Relation table)
@@ -45,6 +59,8 @@ refuse_hidden_table(CmdType command, Relation table)
 		if (can_show_rows(lfirst(cell), command))
 			return added;
 	}
+	if (has_view_with_policy(table))
+		return added;
 	ereport(ERROR,
 			(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
 			 errmsg("row-level security hides all rows of table \"%s\" from a capture", RelationGetRelationName(table)),

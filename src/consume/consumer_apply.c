@@ -294,11 +294,19 @@ fail(Consumer *consumer, ConsumerTry *try, const ErrorData *error)
 static bool
 was_excluded(const Consumer *consumer, const BrokerReceived *received)
 {
-	const char *first = consumer->from_time == DT_NOBEGIN ? NULL : outbox_consumer_header(received, "x-first-published");
+	const char *first = consumer->from_time == DT_NOBEGIN ? NULL : outbox_consumer_header(received, "x-replay-first-published");
+	const char *batch;
+	const char *id;
 	int64_t unix_us;
 	int rest_ns;
 
-	return first != NULL && outbox_read_time(first, &unix_us, &rest_ns) && unix_us < outbox_unix_us(consumer->from_time);
+	if (first == NULL)
+		return false;
+	/* A handler may have passed a repair's headers on to a new event, but it cannot set the message's id. */
+	batch = outbox_consumer_header(received, "x-replay-batch-id");
+	id = outbox_consumer_header(received, "Nats-Msg-Id");
+	return batch != NULL && id != NULL && strncmp(id, batch, strlen(batch)) == 0 &&
+		outbox_read_time(first, &unix_us, &rest_ns) && unix_us < outbox_unix_us(consumer->from_time);
 }
 
 /* Neither a schedule that the stream delivers in its time nor a marker is an event. */

@@ -245,8 +245,8 @@ refuse_if_id_is_taken(OutboxRelay *relay, OutboxEvent *event, const BrokerOutcom
 	outbox_sighting_types(message->headers, message->headers_len, message->data, message->data_len, types, sizeof(types));
 	if (types[0] == '\0' || strcmp(types, outcome->stored_types) == 0)
 		return false;
-	snprintf(text, sizeof(text), "JetStream: another event has this id: \"%.80s\" at sequence " UINT64_FORMAT
-			 "; enqueue this one with an id of its own, and discard it here", outcome->stored_types, outcome->sequence);
+	snprintf(text, sizeof(text), "JetStream: another event has this id: \"%.80s\" at sequence %llu; enqueue this one with a new id, and discard it",
+			 outcome->stored_types, (unsigned long long) outcome->sequence);
 	outbox_count_failure(relay, event, OUTBOX_ERROR_PERMANENT, "JetStream", 0, text);
 	refused(relay, event, OUTBOX_ERROR_PERMANENT, 0, text, now);
 	return true;

@@ -96,7 +96,7 @@ extern const VerifyMeaning outbox_verify_reasons[];
 #define VERIFY_IS_REPLAYED 128 /* only a replayed copy was found */
 
 /* A repaired copy is so much larger than its event: by four headers, and by the batch id in its Nats-Msg-Id. */
-#define VERIFY_REPLAY_BYTES 217
+#define VERIFY_REPLAY_BYTES 224
 
 #define VERIFY_IS_STRUCTURED 1
 #define VERIFY_HAS_OUR_SOURCE 2

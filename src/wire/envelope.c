@@ -171,7 +171,7 @@ add_replay_headers(Builder *builder, const char *id)
 	if (envelope->first_published != 0)
 	{
 		outbox_encode_time(envelope->first_published, text);
-		add_header(builder, "x-first-published", text);
+		add_header(builder, "x-replay-first-published", text);
 	}
 }
 

@@ -71,7 +71,7 @@ typedef struct OutboxEnvelope
 	const char *replay_id;		/* x-replay-batch-id; NULL: this is no replay. A replay's messages have no time to live */
 	const char *replay_scope; /* x-replay-scope; NULL: it is not sent, and neither is the age */
 	int64_t replay_age_ms; /* x-replay-age: the time since the replay was requested */
-	int64_t first_published; /* x-first-published, in microseconds since 1970; 0: it is not sent */
+	int64_t first_published; /* x-replay-first-published, in microseconds since 1970; 0: it is not sent */
 } OutboxEnvelope;
 
 /*

@@ -63,7 +63,7 @@ sub replay_problems
 		push @problems, "$at: a mirror would refuse it" if exists $headers{'Nats-Expected-Stream'};
 		my %expected = %{ $original->{headers} };
 		delete @expected{ 'Nats-Msg-Id', 'Nats-Expected-Stream', grep { /^Nats-Batch/ } keys %expected };
-		delete @headers{ 'Nats-Msg-Id', 'Nats-Expected-Stream', 'x-replay-batch-id', $prefix ne '' ? qw(x-replay-age x-replay-scope) : 'x-first-published' };
+		delete @headers{ 'Nats-Msg-Id', 'Nats-Expected-Stream', 'x-replay-batch-id', $prefix ne '' ? qw(x-replay-age x-replay-scope) : 'x-replay-first-published' };
 		push @problems, "$at: other headers: " . join(' ', %headers) if join("\0", map { $_, $headers{$_} } sort keys %headers) ne join("\0", map { $_, $expected{$_} } sort keys %expected);
 	}
 	push @problems, map { "$_ is missing" } grep { !$seen{$_} } sort keys %original;

@@ -14,9 +14,11 @@ DECLARE
     replaced text[] := '{}';
     is_restore boolean := outbox.is_restore();
 BEGIN
-    -- The first three tear a database down. pg_restore --clean, uncapture() and unadopt() send DROP TRIGGER.
+    -- The first three tear a database down. A restore under any name, uncapture() and unadopt() send DROP TRIGGER.
     IF TG_TAG IN ('DROP SCHEMA', 'DROP OWNED', 'DROP EXTENSION')
-       OR TG_TAG = 'DROP TRIGGER' AND (is_restore OR current_setting('outbox_drop.is_meant', true) = 'on')
+       OR TG_TAG = 'DROP TRIGGER' AND (
+           NOT current_setting('check_function_bodies')::boolean AND NOT current_setting('row_security')::boolean
+           OR current_setting('outbox_drop.is_meant', true) = 'on')
        OR TG_TAG IN ('DROP TABLE', 'DROP TRIGGER') AND current_setting('outbox.allow_reset', true) = 'on' THEN
         RETURN;
     END IF;

@@ -127,23 +127,26 @@ DECLARE
     key_columns text[] := ARRAY(SELECT jsonb_array_elements_text(rule.definition -> 'key_columns'));
 BEGIN
     RETURN QUERY
-    WITH reads AS MATERIALIZED (SELECT * FROM outbox.capture_reads(rule.target, rule.id, rule.definition)),
-    -- A partition may have the triggers of its parent, and TimescaleDB copies the row triggers to each chunk.
-    captured AS NOT MATERIALIZED (SELECT t.tgrelid FROM pg_trigger t WHERE t.tgfoid = 'outbox.capture_row'::regproc)
+    WITH reads AS MATERIALIZED (SELECT * FROM outbox.capture_reads(rule.target, rule.id, rule.definition))
     SELECT format('another table is now called %s, and makes no events', t),
-           format('Call outbox.capture() for it, and run SELECT outbox.uncapture(%L, %L); If it is unrelated, call '
-                  'outbox.capture() again for %1$s, with the arguments that outbox.captures shows.',
-                  rule.target, rule.name)
+           format('Note the arguments that outbox.captures shows. If the application goes on writing to %1$s, call '
+                  'outbox.capture() with them for that table again. If %3$s replaces it, run '
+                  'SELECT outbox.uncapture(%1$L, %2$L); and call outbox.capture() with them for %3$s.',
+                  rule.target, rule.name, t)
     FROM outbox.name_takers(rule.target, rule.definition) t
-    WHERE NOT EXISTS (SELECT FROM captured c WHERE c.tgrelid = t OFFSET 0)
+    WHERE NOT EXISTS (SELECT FROM outbox.rules r
+                      WHERE r.kind = 'capture' AND r.name = rule.name AND r.target = coalesce(pg_partition_root(t), t))
     UNION ALL
     SELECT format('its child table %s makes no events', i.inhrelid::regclass),
-           'Call outbox.capture() for the child too. If its rows are to make no events, give condition => ''false''.'
+           'Call outbox.capture() for the child too, with the arguments that outbox.captures shows for its parent. '
+           'If its rows are to make no events, add condition => ''false''.'
     FROM pg_inherits i
     WHERE i.inhparent = rule.target
       AND (SELECT c.relkind = 'r' AND NOT c.relispartition AND c.relpersistence <> 't'
            FROM pg_class c WHERE c.oid = i.inhrelid)
-      AND NOT EXISTS (SELECT FROM captured c WHERE c.tgrelid = i.inhrelid OFFSET 0)
+      -- TimescaleDB copies the row triggers to each chunk.
+      AND NOT EXISTS (SELECT FROM pg_trigger g
+                      WHERE g.tgrelid = i.inhrelid AND g.tgfoid = 'outbox.capture_row'::regproc OFFSET 0)
     UNION ALL
     SELECT DISTINCT format('it has followed a renamed column, and another one is now called "%s"', a.attname),
            concat(CASE WHEN rule.definition ? 'projection' THEN 'Create the projection again. ' END,

@@ -88,9 +88,10 @@ DECLARE
 BEGIN
     -- A partition may have the trigger from an ancestor.
     IF outbox_table <> %1$L THEN
-        -- pg_restore -j can create that trigger before it has filled the partitions.
+        -- pg_restore -j can create that trigger before it truncates and fills a partition that it has created.
         IF current_setting('row_security') = 'off' AND current_setting('application_name') = 'pg_restore'
-           AND pg_partition_root(TG_RELID) <> TG_RELID THEN
+           AND pg_partition_root(TG_RELID) <> TG_RELID
+           AND (SELECT c.xmin = pg_current_xact_id()::xid FROM pg_class c WHERE c.oid = TG_RELID) THEN
             RETURN NULL;
         END IF;
         outbox_table := coalesce((SELECT a.relid FROM pg_partition_ancestors(TG_RELID) a

@@ -64,8 +64,7 @@ BEGIN
     PERFORM set_config('synchronous_commit', replace(step->>'commit', 'off', 'local'), true);
     PERFORM outbox.erase_record(step);
     IF step ? 'data' THEN
-        PERFORM outbox.erase_repeat_deletions(step);
-        RETURN outbox.erase_data(step);
+        RETURN outbox.erase_data(outbox.erase_repeat_deletion(step));
     END IF;
     -- The source may not have the ids of an earlier call yet.
     UPDATE outbox.erasures e

@@ -28,7 +28,8 @@ backend_sources = $(patsubst $(SRC)/%.c,%,$(wildcard $(SRC)/schedule/sched*.c)) 
 relay_sources = $(backend_sources) \
 	broker/complaint broker/remedy log/ledger_row log/log_merge relay/backlog relay/claims relay/count relay/dead_letter relay/destination relay/doubt \
 	relay/membership relay/outcome relay/pace relay/publisher relay/relay relay/report relay/state relay/store relay/store_load relay/store_read \
-	relay/store_refill relay/store_requests relay/store_row relay/store_settle relay/stray relay/turn runtime/nats_client schedule/flow schedule/lanes schedule/pause wire/subject
+	relay/store_refill relay/store_requests relay/store_row relay/store_settle relay/stray relay/turn runtime/nats_client schedule/flow schedule/lanes schedule/pause wire/subject \
+	wire/encode_header wire/encode_value wire/json wire/sighting
 
 # The simulation.
 objects = $(patsubst %.c,$(BUILD)/%.o,actors.c broker.c check.c check_turns.c images.c main.c operator.c \

@@ -161,7 +161,8 @@ my @calls = (
 	'BEGIN',    # so that no worker begins
 	q{SELECT outbox.forget_loss('OUTBOX')}, q{SELECT outbox.disarm('trap')}, q{SELECT outbox.arm()},
 	q{SELECT * FROM outbox.verify_archive()}, q{SELECT * FROM outbox.lint()},
-	'CREATE TEMP TABLE gone ()', 'DROP TABLE gone',
+	'CREATE TEMP TABLE gone ()', 'DROP TABLE gone', 'CREATE TABLE trap.more ()',
+	q{SELECT outbox.order_captures('trap.own')},
 	q{GRANT SELECT ON trap.own TO north}, q{INSERT INTO trap.own VALUES (1)}, q{SELECT outbox.capture_has_truncate_event('trap.own', 'main')}, q{SELECT outbox.rule_save('guard', 'trap.own', 'main', NULL)},
 	q{SELECT outbox.capture_check_copy('trap.own')},
 	q{SELECT outbox.backfill_save(outbox.backfill_lock('trap.own', 'main', 'e', NULL)), outbox.backfill_backlog(), outbox.backfill_is_running('trap.own', 1)},
@@ -204,7 +205,8 @@ $node->safe_psql($db, 'ALTER ROLE attacker SET outbox.allow_reset = on');
 my @definers = split(/\n/, $node->safe_psql($db, q{SELECT DISTINCT proname FROM pg_proc
 	WHERE pronamespace = 'outbox'::regnamespace AND (prosecdef OR prosrc IN ('outbox_for_caller', 'outbox_rule_save'))}));
 # Nobody may call these directly.
-my %called_by = (chosen_dead_letters => qr/outbox\.redrive\(/, follow_grants => qr/^GRANT /, refuse_drop => qr/^DROP /);
+my %called_by = (chosen_dead_letters => qr/outbox\.redrive\(/, follow_grants => qr/^GRANT /, refuse_drop => qr/^DROP /,
+	follow_tables => qr/^CREATE TABLE /);
 is(join(' ', grep { my $call = $called_by{$_} // qr/outbox\.$_\(/; !grep { /$call/ } @calls } @definers), '', 'all that run with others\' rights are called');
 cmp_ok(scalar @definers, '>', 30, '... which are many');
 my $temp = <<'SQL';

@@ -151,7 +151,8 @@ CREATE TABLE empty (id int PRIMARY KEY);
 CREATE TABLE parent (id int PRIMARY KEY);
 CREATE TABLE child () INHERITS (parent);
 INSERT INTO parent VALUES (1); INSERT INTO child VALUES (2);
-SELECT outbox.capture('parts', 'part', '{id}'), outbox.capture('empty'), outbox.capture('parent');
+SELECT outbox.capture('parts', 'part', '{id}'), outbox.capture('empty'), outbox.capture('parent'),
+	outbox.capture('child', aggregate_id => '{id}');
 CALL outbox.backfill('parts', batch_size => 2);
 SQL
 is(ids_of('part.snapshot'), '1 2 3 4 5', 'a partitioned table');

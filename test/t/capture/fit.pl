@@ -74,6 +74,10 @@ foreach my $swap (
 	is(events_of_a_row(), 1, '... and a row of the new table has its event');
 }
 
+fresh($CAPTURE, q{SELECT outbox.capture('t', 'second', name => 'second')});
+like(migrate("ALTER TABLE t RENAME TO old; $NEW", $CAPTURE, q{SELECT outbox.uncapture('old', 'main')}),
+	qr/capture "second" no longer fits/, 'each capture of a swapped table must move');
+
 fresh($CAPTURE);
 like(migrate("ALTER TABLE t RENAME TO old; $NEW; PREPARE TRANSACTION 'swap'"), $MISFIT, 'a swap cannot be prepared');
 is(migrate("SAVEPOINT s; ALTER TABLE t RENAME TO old; $NEW; ROLLBACK TO s"), '', 'one that is rolled back passes');
@@ -172,6 +176,8 @@ foreach my $case (
 	like($error, qr/exists with other arguments\nDETAIL: +This call $case->[2]\./, "refused: a call that $case->[2]");
 	is(migrate($first, uncapture_in($error), $second), '', '... but the same call passes, and so does the remedy');
 }
+fresh(q{SELECT outbox.capture('t', except_columns => '{c}')}, 'ALTER TABLE t DROP c');
+is(migrate(q{SELECT outbox.capture('t')}), '', 'a call need not exclude a column that is gone');
 fresh(q{SELECT outbox.capture('t', columns => '{id}')});
 is(migrate(q{SELECT outbox.capture('t', columns => '{id, c}')}), '', 'a call can publish a column that it names');
 
@@ -197,7 +203,18 @@ foreach my $argument (q{projection => 'priced'}, q{condition => 'app.price() = 7
 	is(events_of_a_row(), 1, '... as with a policy for PUBLIC');
 }
 
+fresh($HIDDEN, 'CREATE VIEW shown AS TABLE prices; GRANT SELECT ON prices TO application',
+	q{CREATE FUNCTION viewed(text, t, t) RETURNS jsonb LANGUAGE sql STABLE AS $$SELECT jsonb_build_object('id', $3.id) FROM app.shown$$},
+	q{SELECT outbox.capture('t', projection => 'viewed')});
+sql('ALTER VIEW app.shown OWNER TO application; GRANT SELECT ON app.shown TO owner');
+is(events_of_a_row(), 1, q{a view has the policies of its own owner});
+
 fresh($CAPTURE);
+{
+	local $ENV{PGAPPNAME} = 'deploy';
+	$node->command_ok([ qw(pg_dump -Fc -n app -f), $dump, 'postgres' ], 'a dump');
+	$node->command_ok([ qw(pg_restore --clean -1 -d postgres), $dump ], '... replaces a captured table, under any application_name');
+}
 is(migrate('ALTER TABLE t DISABLE TRIGGER ALL; ALTER TABLE t ENABLE TRIGGER ALL'), '', 'triggers can be disabled');
 healthy('all captures fit');
 

@@ -41,6 +41,14 @@ like(error_of(q{SELECT outbox.capture('u', 't')}), qr/omits columns/, 'a second 
 owner(q{SELECT outbox.capture('u', 't', columns => '{id}')});
 is(events_of('INSERT INTO u VALUES (1, 2)'), '2:1', 'after the remedy, the aggregate has the new key');
 
+owner(q{CREATE TABLE w (id int PRIMARY KEY, tenant int); SELECT outbox.capture('w')});
+$writer = $node->background_psql('shop', on_error_stop => 0);
+$writer->query_safe('BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1');
+owner('ALTER TABLE w DROP CONSTRAINT w_pkey, ADD PRIMARY KEY (tenant, id)');
+$writer->query('INSERT INTO w VALUES (1, 1); COMMIT; INSERT INTO w VALUES (1, 2)');
+$writer->quit;
+is(owner('SELECT count(*) FROM w'), 0, 'an old snapshot does not hide the wider key');
+
 owner("$PARTITIONED; SELECT outbox.capture('parts')");
 like(error_of('TRUNCATE part_1'), qr/cannot truncate table "part_1"/, 'a partition refuses TRUNCATE');
 owner(q{SELECT outbox.capture('parts', on_truncate => 'event')});
@@ -64,13 +72,14 @@ foreach my $db (qw(postgres shop))
 			payload => 'id::text', backlog => 'false')}, $db);
 	$node->safe_psql($db, q{SELECT outbox.guard('parts', 'parts')}) if $db eq 'postgres';
 	$node->safe_psql($db, "CREATE DATABASE copy_$db");
-	system_or_bail('pg_dump', '-Fc', '-f', $dump, $node->connstr($db));
-	my @items = split(/\n/, (run_command([ 'pg_restore', '--list', $dump ]))[0]);
-
-	append_to_file("$dump.list", join("\n", (grep { !/DATA public part/ } @items), grep { /DATA public part/ } @items));
-	$node->command_ok([ 'pg_restore', '-L', "$dump.list", '-d', "copy_$db", $dump ], "$db: rows come after the triggers");
+	# A dump from a pipe has no sizes, so the restore does not begin with the rows.
+	system_or_bail('sh', '-c', 'pg_dump -Fc "$0" | cat >"$1"', $node->connstr($db), $dump);
+	$node->command_ok([ 'pg_restore', '-j', 2, '-d', "copy_$db", $dump ], "$db: rows come after the triggers");
 	is($node->safe_psql("copy_$db", q{SELECT count(*), (SELECT count(*) FROM outbox.events WHERE aggregate_id <> '*'
 		AND aggregate_type ~ 'part') FROM parts}), '1000|0', '... are all restored, and make no events');
+	$node->safe_psql("copy_$db", 'SET session_replication_role = replica; DELETE FROM parts');
+	$node->command_fails_like([ qw(pg_restore -a -t part_2 -d), "copy_$db", $dump ], qr/restore cannot publish/,
+		'... but rows for an existing partition are refused');
 }
 
 check_no_crash($node);

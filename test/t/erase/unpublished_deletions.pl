@@ -62,8 +62,8 @@ foreach my $db (sort keys %publisher)
 	flush($db);
 	is_deeply(
 		stream($db),
-		[ qq{2 $db.deleted {"id":2}}, '4 removed {"id":7,"person":4}', '4 removed {"id":8,"person":4}' ],
-		"$db: each unpublished deletion arrives once with its key, unless the row is back");
+		[qq{2 $db.deleted {"id":2}}],
+		"$db: an unpublished deletion arrives once, unless the row is back or its key is more than the aggregate id");
 }
 
 sql(q{
@@ -74,6 +74,23 @@ sql(q{
 sql(q{BEGIN; SELECT FROM outbox.erase('note', '1'); ROLLBACK; SELECT outbox.resume()});
 flush('postgres');
 is_deeply(stream('note'), ['1 note.deleted {"new":null,"old":{"id":1}}'], 'old_values keeps its shape, and a rollback undoes nothing');
+
+sql(q{
+	CREATE TABLE cards (tenant text, id int, holder text, PRIMARY KEY (tenant, id));
+	INSERT INTO cards VALUES ('t', 1, 'Ann'), ('t', 2, 'Ann');
+	SELECT outbox.capture('cards', 'card', header_columns => '{"X-Tenant": "tenant", "X-Holder": "holder"}'), outbox.pause();
+	DELETE FROM cards});
+sql(q{SELECT outbox.discard('a mistake', event_id) FROM outbox.events WHERE aggregate_id = 't:1'});
+wait_for_query($node, 'postgres', q{SELECT count(*) = 1 FROM outbox.discarded_events WHERE aggregate_id = 't:1'}) or die 'not discarded';
+sql(q{SELECT FROM outbox.erase('card', 't:1')});
+sql(q{BEGIN; SELECT outbox.enqueue('card', 't:2', 'noted', '{}'); PREPARE TRANSACTION 'writer'});
+is(sql(q{SELECT remaining FROM outbox.erase('card', 't:2') WHERE place = 'log'}), 1, 'beside a writer, the deletion remains');
+sql(q{ROLLBACK PREPARED 'writer'});
+sql(q{SELECT FROM outbox.erase('card', 't:2'); SELECT outbox.resume()});
+flush('postgres');
+is_deeply(stream('card'), ['t:2 card.deleted {"id":2,"tenant":"t"}'], 'the next call repeats it, but never a discarded one');
+is(sql(q{SELECT headers FROM outbox.events WHERE aggregate_type = 'card' AND headers IS NOT NULL}),
+	'{"X-Tenant": "t", "outbox-key-only": "true"}', 'it has only the headers of its key');
 
 check_no_crash($node);
 done_testing();

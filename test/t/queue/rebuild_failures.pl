@@ -84,6 +84,10 @@ on_call(q{SELECT outbox.resume('order')});
 change_orders(1);
 remedy('queue_rebuilding', run => 1);
 
+is(sql(q{SELECT string_agg(filter, ' ') FROM outbox.subscription s,
+	unnest('{>, *.order.>, outbox.*.>, outbox.order.*, outbox.order.*.>, outbox.*, outbox.mail.>}'::text[]) filter
+	WHERE outbox.replay_covers(s, filter, NULL)}), '> *.order.> outbox.*.>', 'the filters that are no narrower than the queue');
+
 # --- a history without a message for the queue, as another database may have replayed it
 on_call(step('hold_queue'));
 $nats->api('STREAM.CREATE.EMPTY', '{"name": "EMPTY", "subjects": ["empty.>"]}');

@@ -43,9 +43,8 @@ foreach my $case ([ 'a', 'paid', 'published' ], [ 'a', 'invoiced', 'failed' ], [
 	is_in_the_end($node, 'billing', $name, "$type=$state", "its id for $name in another database: $state");
 }
 like(event_row($node, 'billing', 'a invoiced', 'invoiced'), qr/another event has this id: "a paid" at sequence \d+/, 'the dead letter names the other event');
-$node->safe_psql(
-	'billing', q{SELECT outbox.enqueue('a', 'a invoiced', 'again', '{}');
-	SELECT outbox.discard('has a new id', event_id) FROM outbox.dead_letters});
+my ($discard) = ($node->psql('billing', 'SELECT outbox.redrive()'))[2] =~ /cannot redrive.*Then run (.*?;)/s;
+$node->safe_psql('billing', q{SELECT outbox.enqueue('a', 'a invoiced', 'again', '{}');} . ($discard // 'a redrive was not refused'));
 is_in_the_end($node, 'billing', 'a invoiced', 'invoiced=failed again=published', 'its advice works');
 ok(wait_for_query($node, 'billing', 'SELECT count(*) = 0 FROM outbox.dead_letters'), 'and leaves no dead letter');
 

@@ -129,12 +129,13 @@ my $copy = PostgreSQL::Test::Cluster->new('copy');
 $copy->init_from_backup($node, 'cold');
 $copy->start;
 is(archive_events($copy, 'copy', 9), 'removed|9|0|', 'a cold copy archives other events under the same positions');
-like(dry_run($copy, $db, $archive), qr/ERROR: .*fork.*position 63 .*0063-0+71.*0063-0+72/s, 'a replay names the fork');
-like(command(@target), qr/^2: .*fork.*position 63 .*: 0 events/s, 'the command, too, before anything is sent');
+my ($first, $last) = split(/\|/, $copy->safe_psql($db, 'SELECT max(first_position), max(last_position) FROM outbox.purges'));
+like(dry_run($copy, $db, $archive), qr/ERROR: .*fork.*position $first .*00$first-0+$last.*00$first-0+@{[ $last + 1 ]}/s, 'a replay names the fork');
+like(command(@target), qr/^2: .*fork.*position $first .*: 0 events/s, 'the command, too, before anything is sent');
 is(dry_run($copy, $db, "$archive, event_type => 'original'"), 10, 'a filter gets one side');
 is(dry_run($copy, $db, "$archive, event_type => 'copy'"), 9, 'or the other');
-unlink(glob("$directory/*0063-*0071.*"));
-like(dry_run($copy, $db, $archive), qr/ERROR: .*positions 63 to 71/, 'the other side does not stand in for a missing file');
+unlink(glob("$directory/*00$first-*00$last.*"));
+like(dry_run($copy, $db, $archive), qr/ERROR: .*positions $first to $last/, 'the other side does not stand in for a missing file');
 
 check_no_crash($copy);
 done_testing();

@@ -362,7 +362,7 @@ sub prepare_readers_of
 	add_consumer($case) if $case->{readers}{outside};
 	add_copies($case) if $nats->minor_version < 12 || $case->{loss} !~ /deleted|continued/;
 	return if !$case->{readers}{subscription};
-	sql(step_for($case, 0)) if $case->{from_now} && $case->{limits}{retention};
+	sql(step_for($case, 0)) if $case->{from_now} && ($case->{limits}{retention} || $case->{loss} eq 'promoted');
 	return sql("SELECT outbox.resume_subscription('$case->{name}', 'audit')") if $case->{loss} ne 'promoted';
 	subscribe($case, 0);
 	return sql("SELECT outbox.unsubscribe('$case->{name}', 'audit')");

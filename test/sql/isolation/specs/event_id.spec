@@ -25,7 +25,7 @@ teardown
 
 session s1
 step s1b	{ BEGIN; }
-step s1a	{ SELECT attempt('a', 's1', 'error'); }
+step s1a	{ SELECT attempt('a', 'e', 'error'); }
 step s1s	{ SAVEPOINT s; }
 step s1u	{ ROLLBACK TO s; }
 step s1c	{ COMMIT; }
@@ -33,13 +33,13 @@ step s1r	{ ROLLBACK; }
 
 session s2
 step s2b	{ BEGIN; }
-step s2ret	{ SELECT attempt('b', 's2', 'return'); }
-step s2err	{ SELECT attempt('b', 's2', 'error'); }
-step s2many	{ SELECT outbox.enqueue_many(ARRAY['iso'], ARRAY['b'], ARRAY['s2'], ARRAY['1', '2']::jsonb[], event_id => ARRAY[id, other], on_conflict => 'return') = ARRAY[id, other] AS both_ids FROM ids; }
+step s2ret	{ SELECT attempt('b', 'e', 'return'); }
+step s2err	{ SELECT attempt('b', 'e', 'error'); }
+step s2many	{ SELECT outbox.enqueue_many(ARRAY['iso'], ARRAY['b'], ARRAY['e'], ARRAY['1', '2']::jsonb[], event_id => ARRAY[id, other], on_conflict => 'return') = ARRAY[id, other] AS both_ids FROM ids; }
 step s2c	{ COMMIT; }
 
 session s3
-step s3ret	{ SELECT attempt('c', 's3', 'return'); }
+step s3ret	{ SELECT attempt('c', 'e', 'return'); }
 
 session show
 step show	{ SELECT aggregate_id, event_type FROM outbox.events e WHERE e.position > (SELECT s.position FROM since s) ORDER BY e.position; }

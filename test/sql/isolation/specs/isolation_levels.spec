@@ -20,7 +20,7 @@ session s1
 step s1b	{ BEGIN; }
 step s1bs	{ BEGIN ISOLATION LEVEL SERIALIZABLE; }
 step s1a	{ SELECT count(outbox.enqueue('iso', 'a', 's1', '0')); }
-step s1id	{ SELECT count(outbox.enqueue('iso', 'a', 's1', '0', event_id => id)) FROM ids; }
+step s1id	{ SELECT count(outbox.enqueue('iso', 'a', 'e', '0', event_id => id)) FROM ids; }
 step s1c	{ COMMIT; }
 
 session s2
@@ -28,7 +28,7 @@ step s2rr	{ BEGIN ISOLATION LEVEL REPEATABLE READ; }
 step s2ser	{ BEGIN ISOLATION LEVEL SERIALIZABLE; }
 step s2snap	{ SELECT count(*) FROM since; }
 step s2a	{ SELECT count(outbox.enqueue('iso', 'a', 's2', '0')); }
-step s2id	{ SELECT outbox.enqueue('iso', 'b', 's2', '0', event_id => id, on_conflict => 'return') = id AS same_id FROM ids; }
+step s2id	{ SELECT outbox.enqueue('iso', 'b', 'e', '0', event_id => id, on_conflict => 'return') = id AS same_id FROM ids; }
 step s2see	{ SELECT aggregate_id, event_type FROM outbox.events e WHERE e.position > (SELECT s.position FROM since s) ORDER BY e.position; }
 step s2c	{ COMMIT; }
 

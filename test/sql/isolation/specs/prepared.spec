@@ -21,7 +21,7 @@ teardown
 session s1
 step s1b	{ BEGIN; }
 step s1a	{ SELECT count(outbox.enqueue('iso', 'a', 's1', '0')); }
-step s1id	{ SELECT count(outbox.enqueue('iso', 'a', 's1', '0', event_id => id)) FROM ids; }
+step s1id	{ SELECT count(outbox.enqueue('iso', 'a', 'e', '0', event_id => id)) FROM ids; }
 step s1s	{ SAVEPOINT s; }
 step s1u	{ ROLLBACK TO s; }
 step s1p	{ PREPARE TRANSACTION 'outbox prepared'; }
@@ -32,7 +32,7 @@ session s2
 setup		{ SET lock_timeout = '100ms'; }
 step s2b	{ BEGIN; }
 step s2a	{ SELECT count(outbox.enqueue('iso', 'a', 's2', '0')); }
-step s2id	{ SELECT outbox.enqueue('iso', 'b', 's2', '0', event_id => id, on_conflict => 'return') = id AS same_id FROM ids; }
+step s2id	{ SELECT outbox.enqueue('iso', 'b', 'e', '0', event_id => id, on_conflict => 'return') = id AS same_id FROM ids; }
 step s2p	{ PREPARE TRANSACTION 'outbox prepared 2'; }
 
 session s3

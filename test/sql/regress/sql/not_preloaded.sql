@@ -22,8 +22,8 @@ SELECT DISTINCT publish_state FROM outbox.events;
 -- the checks are the same
 SELECT pg_temp.attempt($$SELECT outbox.enqueue('not preloaded', '1', 'e', '{}', subject => 'a..b')$$);
 SELECT outbox.enqueue('not preloaded', '3', 'own id', '{}', event_id => 'ffffffff-0000-4000-8000-000000000001');
-SELECT pg_temp.attempt($$SELECT outbox.enqueue('not preloaded', '3', 'e', '{}', event_id => 'ffffffff-0000-4000-8000-000000000001')$$);
-SELECT outbox.enqueue('not preloaded', '3', 'again', '{}', event_id => 'ffffffff-0000-4000-8000-000000000001', on_conflict => 'return');
+SELECT pg_temp.attempt($$SELECT outbox.enqueue('not preloaded', '3', 'own id', '{}', event_id => 'ffffffff-0000-4000-8000-000000000001')$$);
+SELECT outbox.enqueue('not preloaded', '3', 'own id', '{}', event_id => 'ffffffff-0000-4000-8000-000000000001', on_conflict => 'return');
 
 -- so are the settings, but for those that size shared memory
 SELECT pg_temp.attempt($$SET outbox.subject_template = '*'$$);
