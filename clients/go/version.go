@@ -1,4 +1,4 @@
 package outbox
 
-// Version is the release of outbox that this library belongs to. A worker needs a database of that release.
+// Version is the release of outbox that this library belongs to.
 const Version = "2.1.0"

@@ -9,18 +9,38 @@ all_clients() { (cd "$ROOT/clients" && dirname -- */tasks); }
 is_left_out() { [[ " ${LEFT_OUT[*]} " == *" $1 "* ]]; }
 
 # has_changed CLIENT: whether its guide, or its folder without the tests, differs from the last release in more than the version.
-# OUTBOX_TEST_CHANGED=CLIENT,... says so instead. Without the history, each one has changed.
+# Once it has passed all its tests on this machine, it counts as unchanged. Without the history, each one has changed.
+# OUTBOX_TEST_CHANGED=CLIENT,... says so instead.
 has_changed() {
 	local released commit changes
 	if [ -n "${OUTBOX_TEST_CHANGED+set}" ]; then
 		[[ ,$OUTBOX_TEST_CHANGED, == *",$1,"* ]]
 		return
 	fi
+	[ ! -e "$(verdict_of "$1")" ] || return 1
 	read -r released commit <"$ROOT/sql/update/RELEASED"
 	changes=$(git -C "$ROOT" diff -U0 "$commit" -- {clients,examples}/"$1" "docs/$1.md" ":!clients/$1/"{t,test,tests} 2>/dev/null) ||
 		return 0
 	[ "$(sed -n "/^---/d; s/$released/VERSION/g; s/^-//p" <<<"$changes")" != \
 		"$(sed -n "/^+++/d; s/$(cut -d "'" -f 2 <(grep ^default_version "$ROOT/outbox.control"))/VERSION/g; s/^+//p" <<<"$changes")" ]
+}
+
+# verdict_of CLIENT: prints the file which records that its present files have passed all its tests on this machine.
+verdict_of() {
+	say "$(cache_folder)/verdicts/client-$1-$(cd "$ROOT" &&
+		git ls-files -z --cached --others --exclude-standard -- {clients,examples}/"$1" "docs/$1.md" 2>/dev/null |
+		xargs -0 sha256sum 2>/dev/null | sha256sum | cut -c -32)"
+}
+
+# record_verdicts RUN...: after a run without failures, for each client that has had its linters and all its TAP runs.
+record_verdicts() {
+	local client
+	for client in $(all_clients); do
+		if [ -n "${OUTBOX_VERDICTS:-}" ] && { wants_lint_of "$client" || [ ! -e "$ROOT/clients/$client/tasks/lint" ]; } &&
+			! tap_files_of "$client" | in_full | grep -qvxFf <(printf '%s\n' "$@"); then
+			touch "$(verdict_of "$client")"
+		fi
+	done
 }
 
 # Copies its input, which has TAP runs. A client that has changed gets its runs of release.list too.

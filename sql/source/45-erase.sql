@@ -48,7 +48,8 @@ BEGIN
     SELECT e.*, ARRAY[c.insert_event, c.update_event, c.delete_event] AS captured_types, key INTO d
     FROM outbox.source_event e
     JOIN outbox.source_capture c ON (c.aggregate_type, c.delete_event) = (e.aggregate_type, e.event_type),
-    outbox.erase_key_of(CASE e.payload_kind WHEN 'j' THEN convert_from(e.payload, 'UTF8')::jsonb END, c.aggregate_id) key
+    outbox.erase_key_of(CASE e.payload_kind WHEN 'j' THEN convert_from(e.payload, 'UTF8')::jsonb END, c.aggregate_id,
+                        e.aggregate_id) key
     WHERE e.event_id = ANY (ARRAY(SELECT jsonb_array_elements_text(erasure->'ids')::uuid))
       AND convert_to(e.aggregate_type, 'UTF8') = decode(erasure->>'type', 'hex')
       AND convert_to(e.aggregate_id, 'UTF8') = decode(erasure->>'id', 'hex')

@@ -229,7 +229,8 @@ BEGIN
         SELECT g.tgname, g.tgrelid
         FROM pg_trigger own JOIN pg_trigger g USING (tgfoid) JOIN pg_class c ON c.oid = g.tgrelid
         WHERE own.oid = ANY (triggers) AND g.tgname ~ '_partition$' AND pg_has_role(c.relowner, 'USAGE')
-          AND (pg_partition_root(c.oid) = own.tgrelid OR outbox.source_capture_is_idle(c.oid, g.tgname))
+          AND (pg_partition_root(c.oid) = own.tgrelid
+               OR NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgrelid = c.oid AND t.tgfoid = g.tgfoid AND t.tgparentid <> 0))
     LOOP
         EXECUTE format('DROP TRIGGER %I ON %s', t.tgname, t.tgrelid::regclass);
     END LOOP;

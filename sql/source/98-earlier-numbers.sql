@@ -10,15 +10,21 @@ BEGIN
         RETURN;
     END IF;
     FOR attempt IN 1 .. 10 LOOP
-        -- A writer that waits for this transaction could lose a deadlock. The short wait ends before its own timeout.
-        BEGIN
-            SET LOCAL lock_timeout = '500ms';
-            ALTER TABLE outbox.source_event ALTER n SET DEFAULT outbox.source_next_number();
-            DROP SEQUENCE IF EXISTS outbox.use_returning_instead_of_lastval;
-            RETURN;
-        EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
-            PERFORM pg_sleep(0.1);
-        END;
+        -- A user of the table that waits for this transaction could lose a deadlock.
+        -- If it begins to wait later, this attempt ends before its deadlock_timeout.
+        IF NOT EXISTS (SELECT FROM pg_locks held JOIN pg_locks wanted USING (pid)
+                       WHERE held.relation = 'outbox.source_event'::regclass AND NOT wanted.granted
+                         AND pg_backend_pid() = ANY (pg_blocking_pids(pid))) THEN
+            BEGIN
+                SET LOCAL lock_timeout = '500ms';
+                ALTER TABLE outbox.source_event ALTER n SET DEFAULT outbox.source_next_number();
+                DROP SEQUENCE IF EXISTS outbox.use_returning_instead_of_lastval;
+                RETURN;
+            EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
+                NULL;
+            END;
+        END IF;
+        PERFORM pg_sleep(0.1);
     END LOOP;
     RAISE lock_not_available USING MESSAGE = 'could not update the kit, because its events are in use',
         DETAIL = 'This update must wait once for each transaction that has enqueued or read an event, and for pg_dump.',

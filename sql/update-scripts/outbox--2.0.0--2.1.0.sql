@@ -784,18 +784,18 @@ BEGIN
         RETURN 0;
     END IF;
     PERFORM outbox.refuse_overtaken(positions) WHERE event_id IS NULL;
-    IF EXISTS (SELECT FROM outbox.delivery d WHERE d.position = ANY (positions) AND d.last_error ~ 'another event has this id') THEN
-        RAISE unique_violation USING MESSAGE = 'cannot redrive an event whose id belongs to another event',
-            DETAIL = 'Consumers would drop it as a duplicate.',
-            HINT = 'Enqueue such events again with new ids. Then run SELECT outbox.discard(''has a new id'', event_id) '
-                   'FROM outbox.dead_letters WHERE last_error ~ ''another event has this id'';';
-    END IF;
     parked := ARRAY(SELECT DISTINCT d.agg_hash FROM outbox.delivery d WHERE d.position = ANY (positions) AND d.state = 'p');
     -- A parked aggregate comes back as a whole. All rows are locked in one order, or two calls at once might deadlock.
     SELECT array_agg(pos) INTO positions
     FROM (SELECT d.position AS pos FROM outbox.delivery d
           WHERE d.state IN ('f', 'b', 'p') AND (d.position = ANY (positions) OR d.state = 'p' AND d.agg_hash = ANY (parked))
           ORDER BY d.position FOR UPDATE) locked;
+    IF EXISTS (SELECT FROM outbox.delivery d WHERE d.position = ANY (positions) AND d.last_error ~ 'another event has this id') THEN
+        RAISE unique_violation USING MESSAGE = 'cannot redrive an event whose id belongs to another event',
+            DETAIL = 'Consumers would drop it as a duplicate.',
+            HINT = 'Enqueue such events again with new ids. Then run SELECT outbox.discard(''has a new id'', event_id) '
+                   'FROM outbox.dead_letters WHERE last_error ~ ''another event has this id'';';
+    END IF;
     -- outbox.unbridge() withholds all unfinished events, but only an aggregate's first one is a blocking dead letter.
     UPDATE outbox.log l SET refusal = NULL FROM outbox.log head
     WHERE head.position = ANY (positions) AND head.refusal ^@ 'the bridge was removed'
@@ -885,10 +885,11 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (
         SELECT FROM replace(coalesce($2, current_setting('outbox.subject_template', true)), '{aggregate_type}',
                             outbox.percent_encoded($3, true)) template,
-             unnest(string_to_array($1, '.'), string_to_array(substring(template FROM '^([^{]*)[.]'), '.')) t (wanted, token)
-        WHERE t.wanted NOT IN ('*', '>', t.token) AND t.token IS NOT NULL)
+             -- Only {event_path} can have several tokens.
+             unnest(string_to_array($1, '.'), string_to_array(regexp_replace(template, '[{]event_path.*', '{'), '.')) t (wanted, token)
+        WHERE t.wanted NOT IN ('*', '>', t.token) AND strpos(t.token, '{') = 0)
 $$;
-COMMENT ON FUNCTION outbox.filter_rules_out IS 'whether a filter differs from the tokens with which all subjects of a type begin';
+COMMENT ON FUNCTION outbox.filter_rules_out IS 'whether a filter differs from a token that all subjects of a type have';
 CREATE FUNCTION outbox.check_route_change(aggregate_type text, old_streams text[], old_template text) RETURNS void
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -926,7 +927,7 @@ BEGIN
     THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = problem, DETAIL = cause,
             HINT = format('Run SELECT outbox.pause(%1$L); and wait until they have caught up. Repeat this call, and subscribe '
-                          'to the new streams. A queue needs another name for that, or outbox.unsubscribe() first. '
+                          'to the new streams. A queue reads only one, so add a queue with another name. '
                           'Then run SELECT outbox.resume(%1$L); See docs/streams.md, "Changing a route".', aggregate_type);
     END IF;
     RAISE WARNING USING MESSAGE = problem, DETAIL = cause,
@@ -3387,11 +3388,13 @@ CALL outbox.copy_comments('outbox.queued_message', 'outbox.queued_bare');
 
 -- ---- sql/install/erase/deletions.sql
 
-CREATE FUNCTION outbox.erase_key_of(payload jsonb, key_columns text[]) RETURNS jsonb
+CREATE FUNCTION outbox.erase_key_of(payload jsonb, key_columns text[], aggregate_id text) RETURNS jsonb
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT jsonb_object_agg(c, payload -> c) FROM unnest(key_columns) c HAVING bool_and(payload -> c IS NOT NULL)
+    SELECT jsonb_object_agg(c, payload -> c) FROM unnest(key_columns) WITH ORDINALITY k (c, n)
+    HAVING string_agg(payload ->> c, ':' ORDER BY n) = aggregate_id COLLATE "C"
 $$;
-COMMENT ON FUNCTION outbox.erase_key_of IS 'part of outbox.erase(): these members of a captured row; null if it lacks one';
+COMMENT ON FUNCTION outbox.erase_key_of IS
+'part of outbox.erase(): these members of a captured row; null unless they spell the aggregate id';
 CREATE FUNCTION outbox.erase_deletion(step jsonb, ignored uuid)
 RETURNS TABLE ("position" bigint, event_type text, payload jsonb, headers jsonb, subject text, occurred_at timestamptz,
                dataschema text, aggregate_version bigint)
@@ -3409,7 +3412,8 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan =
                   WHERE v.event_type IN (c.insert_event, c.update_event, c.delete_event) AND v.event_id IS DISTINCT FROM $2
                   ORDER BY v.position DESC LIMIT 1) latest,
          LATERAL (SELECT * FROM outbox.events v WHERE v.position = latest.position OFFSET 0) e,
-         outbox.erase_key_of(CASE WHEN c.old_values THEN e.payload->'old' ELSE e.payload END, c.aggregate_id) key
+         outbox.erase_key_of(CASE WHEN c.old_values THEN e.payload->'old' ELSE e.payload END, c.aggregate_id,
+                             $1->>'id') key
     WHERE e.event_type = c.delete_event AND e.position <= ($1->>'position')::bigint AND key IS NOT NULL
       AND e.publish_state <> 'published'
       AND NOT EXISTS (SELECT FROM outbox.delivery d WHERE d.position = e.position AND d.discard_reason <> 'erased')

@@ -39,7 +39,7 @@ has_view_with_policy(Relation table)
 	return outbox_rule_query(psprintf("SELECT 'yes' FROM pg_depend d JOIN pg_rewrite r ON r.oid = d.objid JOIN pg_class v ON v.oid = r.ev_class"
 									  " JOIN pg_policy p ON p.polrelid = d.refobjid, unnest(p.polroles) role"
 									  " WHERE d.classid = 'pg_rewrite'::regclass AND d.refclassid = 'pg_class'::regclass AND d.refobjid = '%u'"
-									  " AND p.polpermissive AND role <> 0 AND pg_has_role(v.relowner, role, 'USAGE')"
+									  " AND v.relkind = 'v' AND p.polcmd IN ('r', '*') AND p.polpermissive AND role <> 0 AND pg_has_role(v.relowner, role, 'USAGE')"
 									  " AND NOT (SELECT o.rolsuper OR o.rolbypassrls FROM pg_roles o WHERE o.oid = v.relowner)"
 									  " AND has_table_privilege('%u'::oid, v.oid, 'SELECT') LIMIT 1",
 									  RelationGetRelid(table), GetUserId()),

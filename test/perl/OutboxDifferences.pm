@@ -36,11 +36,41 @@ sub _answers
 
 sub _default { my @entry = @_; return _answers('defaults', @entry) }
 
+# -------------------------------------------------------------------- captures
+
+# The entry for a warning that only the release gives.
+sub _warned
+{
+	my ($pattern, $changelog) = @_;
+	my $apply = sub {
+		my ($old, $new) = @_;
+
+		return (grep { $_->{text} =~ $pattern } @$new) ? () : grep { $_->{text} =~ $pattern } @$old;
+	};
+
+	return { changelog => $changelog, part => 'captures', topic => qr/answer to owner/, apply => $apply };
+}
+
+sub _needs_no_renaming
+{
+	my ($old) = @_;
+
+	$_->{text} =~ s/rename your triggers so that they fire after the captures, .*?; Also // foreach @$old;
+	return;
+}
+
 # -------------------------------------------------------------------- the list
 
 my $LASTVAL = 'An event leaves `lastval()` alone';
 
+my $REPLACED = 'A second `capture()` is refused';
+my $FIRST = 'A capture with a simple condition fires before your AFTER triggers';
+
 our @LIST = (
+	_warned(qr/^WARNING .* now publishes more columns/, $REPLACED),
+	_warned(qr/^WARNING .* has AFTER triggers.* rename your triggers/, $FIRST),
+	{ changelog => $FIRST, part => 'captures', topic => qr/^lint$/, apply => \&_needs_no_renaming },
+	_default('a capture that is replaced', 'second again done', 'error 42710', $REPLACED),
 	_default('lastval', 'error 55000', 't done', $LASTVAL),
 	_default('the kit: lastval', 'error 42501', 't done', $LASTVAL));
 

@@ -90,6 +90,8 @@ sub create_database
 		archive_url => $clickhouse ? $clickhouse->url(table => $history->{table}) : '');
 
 	run($history, 'postgres', "CREATE DATABASE $name TEMPLATE template0 ENCODING '$encoding' LOCALE 'C';"
+		  # Only under a dump's setting may the archive's URL have a password.
+		  . 'SET check_function_bodies = off;'
 		  . join('', map { "ALTER DATABASE $name SET outbox.$_ = '$settings{$_}';" } sort keys %settings));
 	run($history, $name, q{CREATE EXTENSION outbox; SELECT outbox.grant_reader('reader');
 		CREATE TABLE item (surname text, id serial PRIMARY KEY); SELECT outbox.capture('item')});

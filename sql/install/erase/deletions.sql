@@ -2,11 +2,14 @@
 -- An erasure discards it, and a consumer's copy would keep the row. So it is enqueued again, with only the columns of
 -- its aggregate id, which an erasure keeps anyway. That serves only where they identify the row.
 
-CREATE FUNCTION outbox.erase_key_of(payload jsonb, key_columns text[]) RETURNS jsonb
+-- Another table may give its events the same types, and have columns with the same names.
+CREATE FUNCTION outbox.erase_key_of(payload jsonb, key_columns text[], aggregate_id text) RETURNS jsonb
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT jsonb_object_agg(c, payload -> c) FROM unnest(key_columns) c HAVING bool_and(payload -> c IS NOT NULL)
+    SELECT jsonb_object_agg(c, payload -> c) FROM unnest(key_columns) WITH ORDINALITY k (c, n)
+    HAVING string_agg(payload ->> c, ':' ORDER BY n) = aggregate_id COLLATE "C"
 $$;
-COMMENT ON FUNCTION outbox.erase_key_of IS 'part of outbox.erase(): these members of a captured row; null if it lacks one';
+COMMENT ON FUNCTION outbox.erase_key_of IS
+'part of outbox.erase(): these members of a captured row; null unless they spell the aggregate id';
 
 CREATE FUNCTION outbox.erase_deletion(step jsonb, ignored uuid)
 RETURNS TABLE ("position" bigint, event_type text, payload jsonb, headers jsonb, subject text, occurred_at timestamptz,
@@ -25,7 +28,8 @@ LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp SET enable_seqscan =
                   WHERE v.event_type IN (c.insert_event, c.update_event, c.delete_event) AND v.event_id IS DISTINCT FROM $2
                   ORDER BY v.position DESC LIMIT 1) latest,
          LATERAL (SELECT * FROM outbox.events v WHERE v.position = latest.position OFFSET 0) e,
-         outbox.erase_key_of(CASE WHEN c.old_values THEN e.payload->'old' ELSE e.payload END, c.aggregate_id) key
+         outbox.erase_key_of(CASE WHEN c.old_values THEN e.payload->'old' ELSE e.payload END, c.aggregate_id,
+                             $1->>'id') key
     WHERE e.event_type = c.delete_event AND e.position <= ($1->>'position')::bigint AND key IS NOT NULL
       AND e.publish_state <> 'published'
       AND NOT EXISTS (SELECT FROM outbox.delivery d WHERE d.position = e.position AND d.discard_reason <> 'erased')

@@ -147,18 +147,18 @@ BEGIN
         RETURN 0;
     END IF;
     PERFORM outbox.refuse_overtaken(positions) WHERE event_id IS NULL;
-    IF EXISTS (SELECT FROM outbox.delivery d WHERE d.position = ANY (positions) AND d.last_error ~ 'another event has this id') THEN
-        RAISE unique_violation USING MESSAGE = 'cannot redrive an event whose id belongs to another event',
-            DETAIL = 'Consumers would drop it as a duplicate.',
-            HINT = 'Enqueue such events again with new ids. Then run SELECT outbox.discard(''has a new id'', event_id) '
-                   'FROM outbox.dead_letters WHERE last_error ~ ''another event has this id'';';
-    END IF;
     parked := ARRAY(SELECT DISTINCT d.agg_hash FROM outbox.delivery d WHERE d.position = ANY (positions) AND d.state = 'p');
     -- A parked aggregate comes back as a whole. All rows are locked in one order, or two calls at once might deadlock.
     SELECT array_agg(pos) INTO positions
     FROM (SELECT d.position AS pos FROM outbox.delivery d
           WHERE d.state IN ('f', 'b', 'p') AND (d.position = ANY (positions) OR d.state = 'p' AND d.agg_hash = ANY (parked))
           ORDER BY d.position FOR UPDATE) locked;
+    IF EXISTS (SELECT FROM outbox.delivery d WHERE d.position = ANY (positions) AND d.last_error ~ 'another event has this id') THEN
+        RAISE unique_violation USING MESSAGE = 'cannot redrive an event whose id belongs to another event',
+            DETAIL = 'Consumers would drop it as a duplicate.',
+            HINT = 'Enqueue such events again with new ids. Then run SELECT outbox.discard(''has a new id'', event_id) '
+                   'FROM outbox.dead_letters WHERE last_error ~ ''another event has this id'';';
+    END IF;
     -- outbox.unbridge() withholds all unfinished events, but only an aggregate's first one is a blocking dead letter.
     UPDATE outbox.log l SET refusal = NULL FROM outbox.log head
     WHERE head.position = ANY (positions) AND head.refusal ^@ 'the bridge was removed'

@@ -78,7 +78,7 @@ is(events(), 'created{"id":1,"v":"2"}', 'a transaction that is older than the mi
 
 app(qq{$fresh; CREATE TYPE shape AS ENUM ('curve');
 	CREATE FUNCTION refuse(shape) RETURNS json LANGUAGE sql RETURN \$1::text::json;
-	CREATE CAST (shape AS json) WITH FUNCTION refuse; SELECT outbox.capture('t')});
+	CREATE CAST (shape AS json) WITH FUNCTION refuse; SELECT outbox.uncapture('t'), outbox.capture('t')});
 $source->safe_psql('shop', qq{BEGIN ISOLATION LEVEL REPEATABLE READ;
 	SELECT dblink_exec('$conninfo', 'ALTER TABLE t DROP v, ADD s shape'); INSERT INTO t VALUES (1, 'curve'); COMMIT});
 is(events(), 'created{"id":1,"s":"curve"}', 'also a new column whose cast refuses the value');

@@ -37,6 +37,7 @@ bridge_to($first, 'postgres', $source);
 publish('a');
 $first->restart;
 publish('b');
+my $end_of_turn = on($first, 'SELECT max(position) FROM outbox.events');
 is(messages($first, 'verify(from_position => 1)'), '', 'a restart alone leaves no gap');
 
 # The source still has these events, but under other positions, and without the sidecar's routes and settings.
@@ -76,7 +77,7 @@ is(state_of($second, "replay($target, to_position => 9e18::bigint, $own)"), '000
 $first->start;
 wait_bridge($first, 'postgres', q{state = 'waiting'}) or die 'no spare';
 command_fails_like(\@command, qr/is a spare/, "outbox-replay does not take a spare's log for complete");
-command_ok([ @command, '--to-position', 2 ], 'except for what it has published itself');
+command_ok([ @command, '--to-position', $end_of_turn ], 'except for what it has published itself');
 like(messages($first, 'replay()'), qr/WARNING: .*other sidecars/, 'a dry run on a spare warns');
 on($first, q{SELECT outbox.enqueue('note', '1', 'own', '{}')});
 $second->stop;
@@ -89,7 +90,7 @@ command_fails_like(\@command, qr/other sidecars/, 'outbox-replay notices the gap
 
 my ($after) = messages($first, 'verify()') =~ /from_position => (\d+)/ or die 'no hint';
 is(on($first, "SELECT checked, missing FROM outbox.verify(from_position => $after)"), '3|0', 'the hint gives the rest');
-is(on($first, 'SELECT checked, missing FROM outbox.verify(to_position => 2)'), '2|0', 'the part before is whole too');
+is(on($first, "SELECT checked, missing FROM outbox.verify(to_position => $end_of_turn)"), '2|0', 'the part before is whole too');
 my $since = on($first, q{SELECT created_at FROM outbox.events WHERE event_type = 'e'});
 is(messages($first, "replay($target, from_time => '$since')"), '', 'and so is the time since the takeover');
 command_ok([ @command, '--from-position', $after ], 'also for outbox-replay');
@@ -97,7 +98,7 @@ command_ok([ @command, '--from-position', $after ], 'also for outbox-replay');
 $source->stop;
 wait_bridge($first, 'postgres', q{state = 'unreachable'}) or die 'the source is still read';
 is(state_of($first, "replay($target, from_position => $after)"), '55000', 'without the source, an open end is refused');
-is(state_of($first, "replay($target, to_position => 2)"), '00000', 'but not an end within its own turn');
+is(state_of($first, "replay($target, to_position => $end_of_turn)"), '00000', 'but not an end within its own turn');
 
 # ------------------------------------------------------------------- archives
 
@@ -134,7 +135,7 @@ sub check_archive
 	  foreach [], [ '--from-position', 2 ], [ '--to-position', $position{d} ],
 	  [ '--from-position', $position{c}, '--to-position', $position{d} ], [ '--from', $utc->($meanwhile) ],
 	  [ '--to', $utc->($meanwhile) ];
-	like(run_replay(@from, '--to-position', 2), qr/^0 .*^all +2 /ms, "$name: but not the turn before");
+	like(run_replay(@from, '--to-position', $end_of_turn), qr/^0 .*^all +2 /ms, "$name: but not the turn before");
 	like(run_replay(@from, '--from', $utc->($since)), qr/^0 .*^all +3 /ms, "$name: nor the time after it");
 	return;
 }

@@ -83,7 +83,7 @@ is(events('INSERT INTO orders VALUES (2); INSERT INTO later VALUES (2)'), 'order
 	'a capture of another table takes nothing from it');
 attempt(q{SELECT outbox.capture('orders', name => 'second', insert_event => 'second', columns => '{}')});
 is(events('INSERT INTO orders VALUES (3)'), 'order.created 3 {"n": null, "id": 3}, second 3 {}', 'a second capture fires after the first');
-attempt(q{SELECT outbox.capture('orders', insert_event => 'again', columns => '{}')});
+attempt(q{SELECT outbox.capture('orders', insert_event => 'again', update_event => 'u', delete_event => 'd', columns => '{}')});
 is(events('INSERT INTO orders VALUES (4)'), 'second 4 {}, again 4 {}', 'capture() replaces what the dump had');
 
 sql('GRANT CREATE ON SCHEMA public TO other; SET ROLE other; CREATE TABLE theirs (id int PRIMARY KEY, body text, sent boolean)');
@@ -158,8 +158,12 @@ is(findings('half'), 'warning', 'lint() reports a copy beside a capture of the s
 
 # ---------------------- inheritance, as TimescaleDB uses it for its chunks
 
-sql(q{SET ROLE owner; CREATE TABLE metrics (id int PRIMARY KEY); CREATE TABLE chunk () INHERITS (metrics); CREATE TABLE child () INHERITS (metrics);
-	SELECT outbox.capture('metrics', insert_event => 'measured', condition => 'is_even(NEW.id)'), outbox.guard('metrics', on_missing => 'warning')});
+# It creates them without event triggers.
+sql('ALTER EVENT TRIGGER outbox_follow_tables DISABLE');
+sql(q{SET ROLE owner; CREATE TABLE metrics (id int PRIMARY KEY); SELECT outbox.capture('metrics', insert_event => 'measured', condition => 'is_even(NEW.id)')});
+sql(q{SET ROLE owner; CREATE TABLE chunk () INHERITS (metrics); CREATE TABLE child () INHERITS (metrics);
+	SELECT outbox.guard('metrics', on_missing => 'warning')});
+sql('ALTER EVENT TRIGGER outbox_follow_tables ENABLE ALWAYS');
 copy_triggers('metrics', 'chunk', which => 'tgtype & 1 = 1');
 is(events('INSERT INTO chunk VALUES (1), (2)'), 'measured 2 {"id": 2}', 'a child with copies of the row triggers belongs to its parent\'s capture');
 is(sql(q{SELECT string_agg(substring(problem FROM 'public\.(\w+)'), ' ') FROM outbox.lint() WHERE object ~ 'metrics|chunk'}), 'child child',

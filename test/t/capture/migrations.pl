@@ -14,10 +14,9 @@ use PostgreSQL::Test::Utils;
 use Test::More;
 
 my %EXCEPTIONS = (
-	'put a replacement table in place with `SET SCHEMA`' => 'the extension',
 	'move the table, and drop its former schema with `CASCADE`' => 'the kit',
 	'rename the table without calling `capture` again, and later put a replacement table in place' => 'the kit',
-	"replace the table's schema with a copy" => 'both editions');
+	"replace the table's schema with a copy" => 'the kit');
 
 my $CREATE = 'CREATE TABLE app.orders (id int PRIMARY KEY, total int, note text, secret text)';
 my $NEW_TOTAL = 'ALTER TABLE orders ADD total_new bigint; UPDATE orders SET total_new = total';
@@ -32,6 +31,7 @@ my $SWAP_TABLE = 'CREATE TABLE orders_new (LIKE orders INCLUDING ALL); INSERT IN
 #   table, id, total, note   the names that the application uses afterwards, if they change; undef: dropped
 #   old_table                a replaced table that remains, and is emptied later
 #   captures_again           the migration repeats the capture() call
+#   refused                  a pattern for the setups in which it fails at its commit, unless it captures again
 #   warns                    a pattern for the setups in which health() warns
 #   fails                    a pattern for the setups in which writes also fail
 my @MIGRATIONS = (
@@ -47,20 +47,20 @@ my @MIGRATIONS = (
 	[ 'add a column with a volatile default', 'ALTER TABLE orders ADD token uuid DEFAULT gen_random_uuid()' ],
 	[ 'drop a column', 'ALTER TABLE orders DROP note', note => undef, fails => 'kit with columns' ],
 	[ 'drop a column that is not listed', 'ALTER TABLE orders DROP secret' ],
-	[ 'swap a column', "$NEW_TOTAL; $SWAP_TOTAL", warns => 'extension with columns' ],
+	[ 'swap a column', "$NEW_TOTAL; $SWAP_TOTAL", refused => 'extension with columns' ],
 	[ 'swap a column, and capture again', "$NEW_TOTAL; $SWAP_TOTAL", captures_again => 1 ],
 	[ 'swap a column, and drop the old one', "$NEW_TOTAL; $SWAP_TOTAL; ALTER TABLE orders DROP total_old",
-		warns => 'extension with columns' ],
+		refused => 'extension with columns' ],
 	[ 'rename a column, and add it again', 'ALTER TABLE orders RENAME total TO total_old;
-		ALTER TABLE orders ADD total bigint; UPDATE orders SET total = total_old', warns => 'extension with columns' ],
+		ALTER TABLE orders ADD total bigint; UPDATE orders SET total = total_old', refused => 'extension with columns' ],
 	[ 'drop a column, and rename another into its place', "$NEW_TOTAL; ALTER TABLE orders DROP total;
 		ALTER TABLE orders RENAME total_new TO total; ALTER TABLE orders ADD total_new numeric" ],
 	[ 'swap the key', "$NEW_ID; ALTER TABLE orders RENAME id TO id_old; ALTER TABLE orders RENAME id_new TO id",
-		warns => 'extension' ],
-	[ 'replace the key', "$NEW_ID; ALTER TABLE orders DROP id", id => 'id_new', fails => 'extension|kit' ],
+		refused => 'extension' ],
+	[ 'replace the key', "$NEW_ID; ALTER TABLE orders DROP id", id => 'id_new', refused => 'extension', fails => 'kit' ],
 	[ 'drop the key, and rename another into its place',
 		"$NEW_ID; ALTER TABLE orders DROP id; ALTER TABLE orders RENAME id_new TO id" ],
-	[ 'put a replacement table in place', $SWAP_TABLE, old_table => 'orders_old', warns => 'extension|kit' ],
+	[ 'put a replacement table in place', $SWAP_TABLE, old_table => 'orders_old', refused => 'extension', warns => 'kit' ],
 	[ 'put a replacement table in place, and only capture it', $SWAP_TABLE, old_table => 'orders_old',
 		captures_again => 1, warns => 'extension|kit' ],
 	[ 'put a replacement table in place by the manual', "$SWAP_TABLE; SELECT outbox.uncapture('orders_old')",
@@ -69,15 +69,15 @@ my @MIGRATIONS = (
 		"$SWAP_TABLE; SELECT outbox.uncapture('orders_old'); DROP TABLE orders_old", captures_again => 1 ],
 	[ 'put a replacement table in place with `SET SCHEMA`',
 		"ALTER TABLE orders SET SCHEMA other; $CREATE; INSERT INTO orders TABLE other.orders",
-		old_table => 'other.orders', warns => 'kit' ],
+		old_table => 'other.orders', refused => 'extension', warns => 'kit' ],
 	[ 'drop the table, and create it again',
 		"CREATE TABLE saved AS TABLE orders; SELECT outbox.uncapture('orders'); DROP TABLE orders; $CREATE;
 		INSERT INTO orders TABLE saved", captures_again => 1 ],
 	[ 'rename the table without calling `capture` again, and later put a replacement table in place',
 		'ALTER TABLE orders RENAME TO sales; ' . $SWAP_TABLE =~ s/orders/sales/gr,
-		table => 'sales', old_table => 'sales_old', warns => 'extension' ],
+		table => 'sales', old_table => 'sales_old', refused => 'extension' ],
 	[ "replace the table's schema with a copy", "DROP SCHEMA other; ALTER SCHEMA app RENAME TO other; CREATE SCHEMA app;
-		$CREATE; INSERT INTO orders TABLE other.orders", old_table => 'other.orders' ],
+		$CREATE; INSERT INTO orders TABLE other.orders", old_table => 'other.orders', refused => 'extension' ],
 	[ 'move the table to another schema', 'ALTER TABLE orders SET SCHEMA other' ],
 	[ 'move the table, and drop its former schema with `CASCADE`',
 		'ALTER TABLE orders SET SCHEMA other; DROP SCHEMA app CASCADE' ],
@@ -245,6 +245,13 @@ sub check
 	my $setup = "the $edition_name " . ($lists_columns ? 'with columns' : 'without columns');
 	my $expected = $facts{warns} && $setup =~ $facts{warns} ? 'right after the remedy' : 'right';
 
+	if ($facts{refused} && $setup =~ $facts{refused})
+	{
+		set_up();
+		like(eval { run($owner, "BEGIN; $sql; COMMIT") } // $@, qr/no longer fits/, "$setup: $name: refused");
+		$sql .= "; SELECT outbox.uncapture('$facts{old_table}')" if $facts{old_table};
+		return is(outcome_of($sql, %facts, captures_again => 1), 'right', '... and right with the steps of the hint');
+	}
 	$expected = 'refused until the remedy' if $facts{fails} && $setup =~ $facts{fails};
 	return is(outcome_of($sql, %facts), $expected, "$setup: $name: $expected")
 	  if ($EXCEPTIONS{$name} // '') !~ /$edition_name|both/;

@@ -113,7 +113,7 @@ SQL
 my $settings = q{SELECT current_setting('search_path'), current_setting('work_mem')};
 foreach my $arguments (q{projection => 'project'}, q{condition => 'meddle()', columns => '{id}'}, q{columns => '{mood}'})
 {
-	as_owner("DELETE FROM meddled; SELECT outbox.capture('meddled', insert_event => 'made', $arguments)");
+	as_owner("DELETE FROM meddled; SELECT outbox.uncapture('meddled'), outbox.capture('meddled', insert_event => 'made', $arguments)");
 	is(sql("INSERT INTO meddled VALUES (1, 'fine'); $settings"), sql($settings), "the writer's settings are unchanged: $arguments");
 }
 

@@ -99,7 +99,7 @@ await('SELECT count(*) = 12 FROM effects');
 is(sql(q{SELECT DISTINCT string_agg(version::text, ' ' ORDER BY n) FROM effects GROUP BY id}), '1 2 3', 'and each aggregate is in order');
 
 sql(q{SELECT outbox.subscribe('ORDERS', 'narrow', 'public.handle', 'orders.{partition}.order.>', from_now => true)});
-is(refused_for(q{route('order', 'ORDERS', 'v2.{partition}.{aggregate_type}', 2)}), 'ORDERS_0/narrow ORDERS_1/narrow', 'new subjects would cut a filter off');
+is(refused_for(q{route('order', 'ORDERS', 'orders.{partition}.v2.{aggregate_type}', 2)}), 'ORDERS_0/narrow ORDERS_1/narrow', 'new subjects would cut a filter off');
 
 sql(q{SELECT outbox.unsubscribe('ORDERS', 'd'), outbox.unsubscribe('ORDERS', 'narrow');
 	SELECT outbox.subscribe('OUTBOX', 'e', 'public.handle', 'outbox.mail.>', ordered => false), outbox.subscribe('OUTBOX', 'f', 'public.handle');

@@ -145,7 +145,7 @@ sub adopt_call
 	my ($backlog, $more) = @_;
 	my $arguments = $SETUPS{$setup} =~ s/\{(\w+)\}/$app{$1} \/\/ $1/ger . ($more // '');
 
-	return "SELECT outbox.adopt('$app{table}', $arguments, backlog => '$backlog')";
+	return "SELECT outbox.adopt('$app{table}', $arguments, backlog => '$backlog', sort => '$app{id}')";
 }
 
 sub create_table

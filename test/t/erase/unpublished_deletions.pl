@@ -45,8 +45,7 @@ foreach my $db (sort keys %publisher)
 		INSERT INTO people SELECT i, 'Ann' FROM generate_series(1, 4) i;
 		INSERT INTO phones VALUES (7, 4, '555'), (8, 4, '556');
 		SELECT outbox.capture('people', '$db');
-		SELECT outbox.capture('phones', '$db', aggregate_id => '{person}',
-			insert_event => 'added', update_event => 'changed', delete_event => 'removed');
+		SELECT outbox.capture('phones', '$db', aggregate_id => '{person}');
 		DELETE FROM people WHERE id = 1});
 	flush($db);
 	sql_in($publisher{$db}, 'SELECT outbox.pause()');

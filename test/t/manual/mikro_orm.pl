@@ -16,7 +16,8 @@ my $tool =
 
 subtest 'a generated migration' => sub {
 	check_tool($tool);
-	check_without($tool, 'ignoreTriggers: true', $_, qr/^the events are: 1 pending$/) foreach qw(extension kit);
+	check_without($tool, 'ignoreTriggers: true', 'extension', qr/^version 2 fails: .*cannot drop what capture/s);
+	check_without($tool, 'ignoreTriggers: true', 'kit', qr/^the events are: 1 pending$/);
 };
 
 subtest 'schema:update' => sub {

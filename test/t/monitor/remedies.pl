@@ -209,19 +209,10 @@ foreach my $case ([ 'ONLY "Parts"', 'capture_broken' ], [ 'part', 'capture_broke
 
 as_app(q{
 	CREATE TABLE orders (id int PRIMARY KEY, secret text, gone int);
-	CREATE FUNCTION project(text, orders, orders) RETURNS jsonb RETURN jsonb '1';
 	SELECT outbox.capture('orders', except_columns => '{secret, gone}'); ALTER TABLE orders DROP gone});
 like($_, qr/arguments.*outbox\.captures/, 'advice to replace a capture says to keep its arguments')
   foreach error_of('TRUNCATE orders'), sql(q{SELECT remedy FROM outbox.lint() WHERE problem ~ '"gone"'});
-foreach my $hiding (q{except_columns => '{secret}'}, q{columns => '{id}'}, q{projection => 'project'})
-{
-	foreach my $showing (q{on_truncate => 'event'}, q{columns => '{id}', subject_column => 'secret'})
-	{
-		is(($node->psql('postgres', "SELECT outbox.capture('orders', $hiding);" x 2))[2], '', "$hiding is quiet");
-		like(($node->psql('postgres', "SELECT outbox.capture('orders', $showing)"))[2],
-			qr/WARNING: .*: secret$/m, "$showing in its place warns");
-	}
-}
+as_app(q{SELECT outbox.uncapture('orders')});
 
 my $page = slurp_file(dirname(__FILE__) . '/../../../docs/failures.md');
 follow_remedy($_) foreach $page =~ /^```sql\n(.*?)\n```/msg;

@@ -70,7 +70,9 @@ sub faults
 }
 
 sub url { return $clickhouse->url(port => $listener->sockport, @_) }
-sub archive_into { return sql("ALTER DATABASE $db SET outbox.archive_url = '" . url(@_) . "'") }
+
+# Unlike a reload, this is in force for the next cleaner at once. Only under a dump's setting may it have a password.
+sub archive_into { return sql("SET check_function_bodies = off; ALTER DATABASE $db SET outbox.archive_url = '" . url(@_) . "'") }
 sub definition { return $clickhouse->definition =~ s/outbox_events/$_[0]/r }
 sub replayed { return dry_run($node, $db, join(', ', "clickhouse => '" . url() . "'", @_)) }
 

@@ -58,7 +58,7 @@ sub is_free
 	$node->safe_psql($db, $name eq 'retire-emptied' ? qq{SET statement_timeout = '@{[ slack(3) ]}s'; SELECT outbox.enqueue('free', '1', '$name', '1')} : qq{
 		SET statement_timeout = '@{[ slack(3) ]}s';
 		SELECT outbox.enqueue('free', '1', '$name', '1', event_id => gen_random_uuid());
-		SELECT outbox.enqueue('held', 'a', 'first', '1', event_id => md5('first $n')::uuid, on_conflict => 'return')});
+		SELECT outbox.enqueue('held', 'a', 'first $n', '1', event_id => md5('first $n')::uuid, on_conflict => 'return')});
 	cmp_ok(time() - $from, '<', slack(3), "$name: nobody waits");
 	my $published = $node->safe_psql($db, q{SELECT published FROM outbox.status() WHERE database = current_database()});
 	$node->safe_psql($db, q{SELECT outbox.enqueue('free', '1', 'next', '1')});

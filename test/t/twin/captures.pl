@@ -66,6 +66,21 @@ sub report_text
 	return join(' | ', map { s/\n/ /gr } grep { defined } @$report{qw(S C M D H)});
 }
 
+# The checkout renames the triggers of a capture with a condition, so that they fire first. A release needs a user for that.
+sub order_triggers_alike
+{
+	my $renamed = q{SELECT tgname, tgrelid::regclass FROM pg_trigger WHERE tgname ~ '^[_!]outbox_capture' AND tgparentid = 0};
+
+	foreach my $trigger (split(/\n/, ask($checkout, $renamed)))
+	{
+		my ($name, $table) = split(/\|/, $trigger);
+		my $former = ask($release, "SELECT tgname FROM pg_trigger WHERE tgrelid = '$table'::regclass AND ltrim(tgname, '_!') = ltrim('$name', '_!')");
+
+		ask($release, qq{ALTER TRIGGER "$former" ON $table RENAME TO "$name"}) if $former ne $name;
+	}
+	return;
+}
+
 # Runs a step of the history on both sides, and returns whether it has succeeded.
 # It ends the history if the sides differ in their error, because their tables or sequences may differ from then on.
 sub step
@@ -85,6 +100,7 @@ sub step
 		push @errors, $error ? $reports[-1] : '';
 	}
 	die "parted\n" if $errors[0] ne $errors[1];
+	order_triggers_alike() if $query =~ /outbox\.capture\(|CREATE TRIGGER/;
 	$count{ $errors[0] ? 'refused' : 'taken' }++;
 	return !$errors[0];
 }

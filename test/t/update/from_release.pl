@@ -199,7 +199,7 @@ my %writes = (
 	  q{INSERT INTO legacy (aggregatetype, aggregateid, type, payload) VALUES ('old', '50', 'made', '{}')},
 	'the inbox' => q{SET ROLE a_consumer; SELECT outbox.inbox_accept('consumer', gen_random_uuid())},
 	"a column's new name" => 'ALTER TABLE plain RENAME a TO b',
-	"a table's new name" => 'ALTER TABLE renamed RENAME TO was_renamed',
+	$release eq newest_release() ? ("a table's new name" => 'ALTER TABLE renamed RENAME TO was_renamed') : (),
 	'a new partition' => 'CREATE TABLE plain_rest PARTITION OF plain DEFAULT',
 	'a new owner' => 'ALTER TABLE plain OWNER TO by_hand_owner',
 	'a new trigger' =>
@@ -387,8 +387,9 @@ is(sql_in('fresh', "$privileges AND string_to_array(since, '.')::int[] <= string
 my %kept = map { $_ => 1 } split(/\n/, sql_in('fresh', $signatures)),
 	slurp_file("$ENV{OUTBOX_CHECKOUT}/docs/reference.md") =~ /(?:^### outbox\.|<a id="outbox)(\w+)/mg;
 @released_signatures or die "the reference of $release names no function";
-# The changelog has this safer default.
+# The changelog has these safer defaults.
 s/on_drift text DEFAULT \K'warning'/'error'/ foreach @released_signatures;
+s/^discard_parked.* DEFAULT \KNULL::bigint/'-1'::integer/ foreach @released_signatures;
 is(join("\n", grep { !$kept{$_} } @public, @released_signatures),
 	'', 'what was public still is, with the same arguments and results');
 

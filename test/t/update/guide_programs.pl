@@ -151,7 +151,7 @@ sub set_up_extension
 	$node = new_cluster('extension', nats => $nats, install_path => $install->{path},
 		extra => "listen_addresses = '127.0.0.1'");
 	sql('CREATE ROLE app LOGIN');
-	sql(printed($_)) foreach qr/subscribe_queue/, qr/CREATE TABLE invoices/;
+	sql(printed($_)) foreach qr/subscribe_queue/, qr/^CREATE TABLE invoices/m;
 	return (sub { update_node($node, $install, 'postgres') }, sub { $node->stop });
 }
 
@@ -178,7 +178,7 @@ sub set_up_kit
 	sql('ALTER DATABASE postgres OWNER TO owner; GRANT app TO owner');
 	source_sql($node, 'owner', $_, 'postgres')
 	  foreach release_kit($from), q{SELECT outbox.grant_bridge('sidecar')},
-	  map { printed($_) } qr/subscribe_queue/, qr/CREATE TABLE invoices/;
+	  map { printed($_) } qr/subscribe_queue/, qr/^CREATE TABLE invoices/m;
 
 	my $conninfo = source_conninfo($node, 'sidecar', 'postgres');
 	my @arguments = ('--source', $conninfo, '--nats', $nats->url, '--data', $volume);

@@ -69,7 +69,6 @@ sub update_kit_under_traffic
 	my $errors = '';
 
 	owner('CREATE SEQUENCE stop; GRANT SELECT ON stop TO app');
-	source_sql($source, 'app', q{BEGIN; SELECT outbox.enqueue('open', '1', 'e', '1'); PREPARE TRANSACTION 'open'}, $db);
 	my $writer = IPC::Run::start([ 'psql', '-Xq', '-c', $loop, source_conninfo($source, 'app', $db) ], '2>', \$errors);
 	my $writes_on = sub {
 		my $count = owner("SELECT count(*) $traffic");
@@ -78,8 +77,12 @@ sub update_kit_under_traffic
 	};
 
 	$writes_on->() or die 'no traffic';
+	owner('BEGIN;' . slurp_file(kit_file()) . 'COMMIT');
+	ok($writes_on->(), "$db: the application writes on after the update");
+	# Only that update has had to wait for writers.
+	source_sql($source, 'app', q{BEGIN; SELECT outbox.enqueue('open', '1', 'e', '1'); PREPARE TRANSACTION 'open'}, $db);
 	owner('BEGIN;' . slurp_file(kit_file()) . q{PREPARE TRANSACTION 'migration'});
-	ok($writes_on->(), "$db: the application writes while the migration is open");
+	ok($writes_on->(), "$db: and while a further run of the kit is open");
 	owner(q{COMMIT PREPARED 'migration'});
 	ok($writes_on->(), "$db: and afterwards");
 	owner(q{SELECT nextval('stop')});

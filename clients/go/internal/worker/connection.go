@@ -58,9 +58,9 @@ func (c *control) check(ctx context.Context) error {
 	c.mayListen = result.Value() == "true"
 	switch core.SQLState(err) {
 	case core.UndefinedFunction:
-		return setupError{fmt.Sprintf("the database's outbox is too old, because this library needs %s or newer. "+
-			`Install the new version of outbox and run "ALTER EXTENSION outbox UPDATE". `+
-			"With the kit, run the new outbox-source.sql.", c.Version), err}
+		return setupError{"the database's outbox is too old, because this library needs 2.0.0 or newer. " +
+			`Install the new version of outbox and run "ALTER EXTENSION outbox UPDATE". ` +
+			"With the kit, run the new outbox-source.sql.", err}
 	case core.InvalidSchemaName:
 		return setupError{"the database has no outbox. Create the extension there, or install the kit.", err}
 	case core.InsufficientPrivilege:

@@ -32,7 +32,7 @@ var (
 // Config has no defaults.
 type Config struct {
 	Queue        string
-	Version      string // of the library, and of the database that it needs
+	Version      string // of the library
 	Pool         driver.Pool
 	Concurrency  int
 	BatchSize    int // 0 for single messages

@@ -1,6 +1,6 @@
 package pgoutbox.internal.core;
 
-/** The release of outbox that this library belongs to. A worker needs a database of that release. */
+/** The release of outbox that this library belongs to. */
 public final class Version {
     public static final String NUMBER = "2.1.0";
 

@@ -5,7 +5,6 @@ import java.util.List;
 import org.jspecify.annotations.Nullable;
 import pgoutbox.internal.core.Sql;
 import pgoutbox.internal.core.SqlStates;
-import pgoutbox.internal.core.Version;
 import pgoutbox.internal.driver.Link;
 import pgoutbox.internal.driver.Pool;
 
@@ -66,7 +65,7 @@ final class ControlConnection {
         return switch (SqlStates.of(e)) {
             case SqlStates.UNDEFINED_FUNCTION ->
                 new SetupException(
-                        "the database's outbox is too old, because this library needs " + Version.NUMBER + " or newer. "
+                        "the database's outbox is too old, because this library needs 2.0.0 or newer. "
                                 + "Install the new version of outbox and run \"ALTER EXTENSION outbox UPDATE\". "
                                 + "With the kit, run the new outbox-source.sql.",
                         e);
