@@ -2108,6 +2108,16 @@ BEGIN
            'Events are missing or wrong.', m.remedy || format(refill, r.target, r.name), 'error'
     FROM outbox.rules r, outbox.capture_misfits(r) m WHERE r.kind = 'capture'
     UNION ALL
+    -- A migration may swap in a copy that is captured already, and end the old capture in a later step.
+    SELECT DISTINCT r.target::text, format('is still captured as "%s", although %s has replaced it', r.name, t),
+           'Emptying it would delete live rows from a consumer''s copy.',
+           format('Run SELECT outbox.uncapture(%L, %L); If both tables are in use, call outbox.capture() for this one '
+                  'again, with the arguments that outbox.captures shows.', r.target, r.name), 'error'
+    FROM outbox.rules r, outbox.name_takers(r.target, r.definition) t
+    WHERE r.kind = 'capture' AND r.definition ? 'left_names' AND EXISTS (
+        SELECT FROM outbox.rules n
+        WHERE n.kind = 'capture' AND n.target = t AND n.definition -> 'aggregate_type' = r.definition -> 'aggregate_type')
+    UNION ALL
     SELECT r.target::text, 'key of ' || r.kind || ' "' || r.name || '" may be null: "' || a.name || '"',
            'Rows without a key share the aggregate %null.', 'ALTER TABLE ' || r.target || ' ALTER ' || quote_ident(a.name) || ' SET NOT NULL.', 'warning'
     FROM rules r JOIN attributes a ON a.attrelid = r.target AND a.name = ANY (r.key_columns) AND NOT a.attnotnull

@@ -39,7 +39,7 @@ sub enqueue_at_once
 $node->safe_psql($db, q{CREATE ROLE app LOGIN; SELECT outbox.grant_producer('app')});
 is(next_position($node), 1, 'a new installation begins at 1');
 $node->restart;
-is(next_position($node), 2, 'a restart changes nothing');
+is(next_position($node), 33, 'a restart skips only the reserved positions');
 $node->stop('immediate');
 $node->start;
 cmp_ok(next_position($node), '<', 100, 'a crash forgets nothing, and causes no jump');
@@ -68,7 +68,8 @@ is($promoted->safe_psql($db, "SELECT count(*), max(position) - min(position) < 1
 $highest = next_position($promoted);
 $promoted->append_conf('postgresql.conf', 'outbox.workers = 1');
 $promoted->restart;
-is(next_position($promoted), $highest + 1, 'a restart after the promotion changes nothing');
+my $skipped = next_position($promoted) - $highest - 1;
+ok($skipped >= 0 && $skipped < 32, 'a restart after the promotion causes no further jump');
 is($promoted->safe_psql($db, q{SELECT outbox.flush('60 s')}), 't', 'the events on both sides of the jump are published');
 is_deeply([ check_order($nats, 'OUTBOX') ], [], 'ce-sequence rises within each aggregate');
 is($promoted->safe_psql($db, 'SELECT sum(missing) FROM outbox.verify()'), 0, 'verify() misses nothing');

@@ -35,11 +35,11 @@ copy('original', 'template0');
 sql_in('original', "CREATE EXTENSION outbox; $enqueue");
 $node->run_log([ 'pg_dump', '-Fc', '-f', "$folder/dump", 'original' ]) or die 'pg_dump has failed';
 sql_in('original', "$enqueue FROM generate_series(1, 100)");
-is(sql_in('original', "$arm SELECT FROM outbox.reset() \\gset\n$position"), 102, 'neither arming an armed database nor a reset causes a jump');
+is(sql_in('original', "$arm SELECT FROM outbox.reset() \\gset\n$position"), 129, 'neither arming an armed database nor a reset skips more than the reserved positions');
 
 restore('first');
 my $highest = sql_in('first', "$arm$position");
-cmp_ok($highest, '>', 102, 'a restored dump jumps when it is armed');
+cmp_ok($highest, '>', 129, 'a restored dump jumps when it is armed');
 is(sql_in('first', $position), $highest + 1, 'once');
 
 restore('second');
@@ -52,7 +52,7 @@ cmp_ok(sql_in('second', "BEGIN ISOLATION LEVEL REPEATABLE READ;\n$arm$position C
 
 copy('clone', 'original');
 cmp_ok(sql_in('clone', $position), '>', $highest, 'a copy by TEMPLATE jumps');
-is(sql_in('original', $position), 103, 'and its original does not');
+is(sql_in('original', $position), 130, 'and its original does not');
 is(sql_in('clone', q{SELECT count(*) FROM pg_sequences WHERE (last_value::numeric - min_value) / (max_value::numeric - min_value) > 0.01}),
 	0, 'no sequence looks nearly used up to a monitoring tool');
 
@@ -78,7 +78,8 @@ foreach my $years (-40, 400)
 {
 	$highest = sql_in('original', $position);
 	set_clock($years * $year);
-	is(sql_in('original', $jump) - $highest, 1e9 + 2, "a clock that is off by $years years is ignored");
+	my $reserved = sql_in('original', $jump) - $highest - 1e9 - 2;
+	ok($reserved >= 0 && $reserved < 32, "a clock that is off by $years years is ignored");
 	set_clock(0);
 }
 

@@ -56,11 +56,14 @@ foreach my $page (pages())
 my ($moves) = page_text('docs/README.md') =~ /^## Pages that have moved$(.*)/ms or die 'the index lists no moves';
 my %has_moved = map { ("docs/$_" => 1) } $moves =~ /`([\w-]+\.md)`/g;
 
+# The changelog says that these findings are gone.
+my %is_cured = map { ("docs/failures.md#$_" => 1) } qw(sequence-altered captured-column-or-table-replaced);
+
 foreach my $name (sort keys %trees)
 {
 	my @places = places_in(sources_of($trees{$name}));
 
-	@places = grep { !$has_moved{s/#.*//r} } @places if $name eq newest_release();
+	@places = grep { !$has_moved{s/#.*//r} && !$is_cured{$_} } @places if $name eq newest_release();
 
 	ok((grep { $_ eq 'docs/failures.md#not-armed' } @places), "$name: the reasons of health() are found");
 	is(join("\n", grep { !$exists{$_} } @places), '', "$name: all " . @places . ' pages and sections exist');

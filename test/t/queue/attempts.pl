@@ -338,8 +338,10 @@ sql(q{SELECT outbox.grant_producer('app'), outbox.grant_reader('app')});
 check_trace();
 check_enqueued_events();
 
-sql(q{CREATE DATABASE ascii TEMPLATE template0 ENCODING SQL_ASCII LOCALE 'C'});
-is( $node->safe_psql(
+# The kit has queues only in UTF8.
+sql(q{CREATE DATABASE ascii TEMPLATE template0 ENCODING SQL_ASCII LOCALE 'C'}) if !with_kit();
+with_kit() or is(
+	$node->safe_psql(
 		'ascii', q{
 		CREATE EXTENSION outbox;
 		SELECT FROM outbox.subscribe_queue('OUTBOX', 'q');

@@ -33,7 +33,7 @@ sub write_events
 	my ($db, @types) = @_;
 
 	return owner($db, qq{
-		SELECT outbox.enqueue_text(CASE WHEN type IN ('held', 'discarded') THEN 'held' ELSE '$db' END, i::text, type,
+		SELECT outbox.enqueue_text(CASE WHEN type IN ('held', 'discarded') THEN 'held' ELSE '$db' END, type || i, type,
 			repeat('x', CASE type WHEN 'dead' THEN 3000 ELSE 1 END))
 		FROM unnest(string_to_array('@types', ' ')) WITH ORDINALITY t (type, i)});
 }
