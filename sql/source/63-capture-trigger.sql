@@ -230,7 +230,7 @@ BEGIN
         FROM pg_trigger own JOIN pg_trigger g USING (tgfoid) JOIN pg_class c ON c.oid = g.tgrelid
         WHERE own.oid = ANY (triggers) AND g.tgname ~ '_partition$' AND pg_has_role(c.relowner, 'USAGE')
           AND (pg_partition_root(c.oid) = own.tgrelid
-               OR NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgrelid = c.oid AND t.tgfoid = g.tgfoid AND t.tgparentid <> 0))
+               OR NOT EXISTS (SELECT FROM pg_trigger r WHERE r.tgrelid = c.oid AND r.tgfoid = g.tgfoid AND r.tgparentid <> 0))
     LOOP
         EXECUTE format('DROP TRIGGER %I ON %s', t.tgname, t.tgrelid::regclass);
     END LOOP;

@@ -59,6 +59,24 @@ sub _needs_no_renaming
 	return;
 }
 
+# --------------------------------------------------------------------- replays
+
+sub _tells_its_scope
+{
+	my (undef, $new) = @_;
+
+	$_->{text} =~ s/ \| x-replay-age: \d+( \| x-replay-batch-id: \S+) \| x-replay-scope: \{.*?\}(?= \|)/$1/ foreach @$new;
+	return;
+}
+
+sub _notes_removed_events
+{
+	my (undef, $new) = @_;
+
+	$_->{text} =~ s/"note":\K"it lacks the oldest events, which this database has removed"/null/ foreach @$new;
+	return;
+}
+
 # -------------------------------------------------------------------- the list
 
 my $LASTVAL = 'An event leaves `lastval()` alone';
@@ -70,6 +88,8 @@ our @LIST = (
 	_warned(qr/^WARNING .* now publishes more columns/, $REPLACED),
 	_warned(qr/^WARNING .* has AFTER triggers.* rename your triggers/, $FIRST),
 	{ changelog => $FIRST, part => 'captures', topic => qr/^lint$/, apply => \&_needs_no_renaming },
+	{ changelog => 'the headers `x-replay-age` and `x-replay-scope`', part => 'replays', topic => qr/^messages$/, apply => \&_tells_its_scope },
+	{ changelog => 'its `note` tells of removed events', part => 'replays', topic => qr/^state$/, apply => \&_notes_removed_events },
 	_default('a capture that is replaced', 'second again done', 'error 42710', $REPLACED),
 	_default('lastval', 'error 55000', 't done', $LASTVAL),
 	_default('the kit: lastval', 'error 42501', 't done', $LASTVAL));

@@ -188,7 +188,7 @@ sub check_tests
 
 my %blocks_of = (
 	'the page' => [ blocks('docs/python.md'), blocks('clients/python/README.md') ],
-	'the released page' => [ released_blocks(newest_release(), 'docs/python.md') ]);
+	'the released page' => [ map { released_blocks(newest_release(), $_) } 'docs/python.md', 'clients/python/README.md' ]);
 
 sql('CREATE EXTENSION IF NOT EXISTS outbox; CREATE ROLE app LOGIN CREATEDB; GRANT CREATE ON SCHEMA public TO app');
 sql($set_up->{migration});

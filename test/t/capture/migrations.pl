@@ -13,10 +13,12 @@ use OutboxTest;
 use PostgreSQL::Test::Utils;
 use Test::More;
 
+# What the kit does not notice, and the manual's words for that.
 my %EXCEPTIONS = (
-	'move the table, and drop its former schema with `CASCADE`' => 'the kit',
-	'rename the table without calling `capture` again, and later put a replacement table in place' => 'the kit',
-	"replace the table's schema with a copy" => 'the kit');
+	'move the table, and drop its former schema with `CASCADE`' => 'drop its former schema',
+	'rename the table without calling `capture` again, and later put a replacement table in place'
+	  => 'only if the new table has the name that was captured',
+	"replace the table's schema with a copy" => 'or its schema');
 
 my $CREATE = 'CREATE TABLE app.orders (id int PRIMARY KEY, total int, note text, secret text)';
 my $NEW_TOTAL = 'ALTER TABLE orders ADD total_new bigint; UPDATE orders SET total_new = total';
@@ -254,7 +256,7 @@ sub check
 	}
 	$expected = 'refused until the remedy' if $facts{fails} && $setup =~ $facts{fails};
 	return is(outcome_of($sql, %facts), $expected, "$setup: $name: $expected")
-	  if ($EXCEPTIONS{$name} // '') !~ /$edition_name|both/;
+	  if !$EXCEPTIONS{$name} || $edition_name ne 'kit';
 	is(outcome_of($sql, %facts), 'wrong without a warning', "$setup: $name: still an exception");
 	$sql .= "; SELECT outbox.uncapture('$facts{old_table}')" if $facts{old_table};
 	return is(outcome_of($sql, %facts, captures_again => 1), 'right', '... but right with the steps of the manual');
@@ -278,7 +280,7 @@ foreach my $edition_name (sort keys %EDITIONS)
 }
 
 my $page = slurp_file("$FindBin::Bin/../../../docs/schema-migrations.md");
-my ($list) = $page =~ /^#+ Migrations without a warning\n(.*?)(?:^#|\z)/ms;
-is_deeply({ ($list // '') =~ /^\| (.*) \| (\w+ \w+) \|$/mg }, \%EXCEPTIONS, 'the manual lists the same exceptions');
+my ($list) = $page =~ /^### With the kit\n(.*?)^#/ms;
+like($list, qr/\Q$EXCEPTIONS{$_}\E/, "the manual says what the kit cannot see: $_") foreach sort keys %EXCEPTIONS;
 
 done_testing();

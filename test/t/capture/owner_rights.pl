@@ -149,7 +149,7 @@ foreach my $case (
 {
 	my ($arguments, $function, $path, $payload) = @$case;
 
-	as_owner("SELECT outbox.capture('guests', insert_event => 'came', $arguments);
+	as_owner("SELECT outbox.uncapture('guests'), outbox.capture('guests', insert_event => 'came', $arguments);
 		ALTER FUNCTION $function SET search_path = $path");
 	isnt(sql($beside_shadow), $payload, "a temporary table decides the events: $arguments, with the path $path");
 	as_owner(as_owner($path_remedy));

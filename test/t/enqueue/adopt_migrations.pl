@@ -346,7 +346,7 @@ foreach my $edition ([ 'the extension', 'postgres' ], [ 'the kit', 'shop' ])
 
 	create_table();
 	run($owner, join('; ', adopt_call('false'), $SWAP, adopt_call('false')));
-	run($owner, 'DROP TRIGGER outbox_adopted ON messages_old');
+	run($owner, q{SELECT outbox.unadopt('messages_old')});
 	run($owner, q{SELECT outbox.unadopt('messages')});
 	is(join('', finding()), '', "$where: after unadopt(), nothing warns of an earlier table of that name");
 

@@ -117,7 +117,7 @@ ok(wait_for_query($node, $db, q{SELECT count(*) FROM outbox.events WHERE event_t
 	'events go on');
 
 # The current range cannot be closed, and must not grow for ever.
-$node->safe_psql($db, q{SELECT count(outbox.enqueue('free', i::text, 'passing', '1')) FROM generate_series(1, 2000) i});
+$node->safe_psql($db, q{SELECT count(outbox.enqueue('free', i::text, 'passing', '1')) FROM generate_series(1, 5000) i});
 ok(wait_for_query($node, $db, q{SELECT bool_and(publish_state = 'published') FROM outbox.events WHERE event_type = 'passing'}), 'many pass');
 ok( wait_until(
 		60,

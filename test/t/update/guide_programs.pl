@@ -28,7 +28,11 @@ my %install_of = map { $_ => release_install($from) } qw(extension kit);
 my $release = "$ENV{OUTBOX_RELEASES}/$from";
 my $typescript = typescript_library();
 my ($python_bin) = python_bins();
-my @blocks = map { $_->{text} } map { released_blocks($from, "docs/$_.md") } qw(python typescript);
+my @blocks = map { $_->{text} } map { released_blocks($from, $_) } qw(docs/python.md clients/python/README.md docs/typescript.md);
+
+# These servers have the default stream and subjects.
+my ($subscribe) = map { $_->{text} =~ s/SHOP/OUTBOX/r =~ s/shop\./outbox./r }
+  grep { $_->{text} =~ /subscribe_queue/ } released_blocks($from, 'docs/libraries.md');
 
 # The edition that is being updated, its server, and the folder of its application.
 my ($edition, $node, $project);
@@ -151,7 +155,7 @@ sub set_up_extension
 	$node = new_cluster('extension', nats => $nats, install_path => $install->{path},
 		extra => "listen_addresses = '127.0.0.1'");
 	sql('CREATE ROLE app LOGIN');
-	sql(printed($_)) foreach qr/subscribe_queue/, qr/^CREATE TABLE invoices/m;
+	sql($_) foreach $subscribe, printed(qr/^CREATE TABLE invoices/m);
 	return (sub { update_node($node, $install, 'postgres') }, sub { $node->stop });
 }
 
@@ -178,7 +182,7 @@ sub set_up_kit
 	sql('ALTER DATABASE postgres OWNER TO owner; GRANT app TO owner');
 	source_sql($node, 'owner', $_, 'postgres')
 	  foreach release_kit($from), q{SELECT outbox.grant_bridge('sidecar')},
-	  map { printed($_) } qr/subscribe_queue/, qr/^CREATE TABLE invoices/m;
+	  $subscribe, printed(qr/^CREATE TABLE invoices/m);
 
 	my $conninfo = source_conninfo($node, 'sidecar', 'postgres');
 	my @arguments = ('--source', $conninfo, '--nats', $nats->url, '--data', $volume);
