@@ -83,9 +83,11 @@ outbox_capture_check_policies(void (*run)(void *), void *arg)
 	{
 		run(arg);
 	}
-	PG_FINALLY();
+	PG_CATCH();
 	{
 		row_security_policy_hook_permissive = outer_hook;
+		PG_RE_THROW();
 	}
 	PG_END_TRY();
+	row_security_policy_hook_permissive = outer_hook;
 }
