@@ -52,6 +52,7 @@ my %HELD_BY = (
 		'src/history/replay_run.c' => '; " OUTBOX_START_ANEW " ' ],
 	'^SQLSTATE .{5}: (?!erased$)' => [ 'src/replay/replay.c' => '"SQLSTATE %s: %s"' ],
 	'was used before' => [ 'src/bridge/page.c' => 'was used before, so this event was given a new id' ],
+	'another event has this id' => [ 'src/relay/outcome.c' => '"JetStream: another event has this id' ],
 	'another sidecar ' => [ 'sql/install/bridge/worker.sql' => q{last_error = 'another sidecar } ],
 	'erased' => [
 		'sql/install/erase/aggregate.sql' => q{SET last_error = 'erased'},
