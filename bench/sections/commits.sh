@@ -12,7 +12,7 @@ new_edition() {
 	export PGDATABASE=$2
 	case $1 in
 		extension) sql -c 'CREATE EXTENSION outbox' ;;
-		kit) quietly sql -f "$("$PG_CONFIG" --sharedir)/extension/outbox-source.sql" ;;
+		kit) quietly psql -X -v ON_ERROR_STOP=1 -f "$("$PG_CONFIG" --sharedir)/extension/outbox-source.sql" ;;
 	esac
 }
 
@@ -20,7 +20,7 @@ add_captures() {
 	local i
 	for ((i = 0; i < CAPTURES; i++)); do
 		echo "CREATE TABLE captured_$i (id integer PRIMARY KEY, name text); SELECT outbox.capture('captured_$i');"
-	done | quietly sql
+	done | sql -o /dev/null
 }
 
 # write_events EDITION WRITERS
